@@ -153,6 +153,7 @@ def test_each_problem_has_a_cause_and_a_verdict() -> None:
         ({"disk_free_bytes": 3, "disk_total_bytes": 100}, Cause.STORAGE, "healthy", "97%"),
         ({"disk_free_bytes": 0, "disk_total_bytes": 100}, Cause.STORAGE, "degraded", "is full"),
         ({"memory_bytes": 93, "memory_limit_bytes": 100}, Cause.RESOURCE_LIMIT, "healthy", "93%"),
+        ({"throttling": "throttled by a quota"}, Cause.PAUSED, "healthy", "node1 is throttled"),
         ({"read_latency": slow}, Cause.LATENCY, "healthy", "Reads on node1"),
         ({"warning": BOTH_WROTE}, Cause.UNSAFE_FENCING, "degraded", "both nodes"),
         ({"size": 3}, Cause.VOTER_ABSENT, "degraded", "1 of 3 voters"),

@@ -67,7 +67,7 @@ complete -c unisono -n '_shtab_unisono_using member' -l advertise -x -d 'address
 complete -c unisono -n '_shtab_unisono_using member' -l size -x -d 'number of members (default: that of --peers, or of the daemon'"'"'s nodes)'
 complete -c unisono -n '_shtab_unisono_using member' -l key-file -xka "(__fish_complete_path (commandline -ct))" -d 'the cluster'"'"'s key; created if missing, except with --daemon'
 complete -c unisono -n '_shtab_unisono_using member' -l failover-timeout -x -d 'how long a member may be silent before the others continue without it (default: 0.4)'
-complete -c unisono -n '_shtab_unisono_using member' -l timeout -x -d 'how long to wait for name resolution and for the ring at start-up (default: 60)'
+complete -c unisono -n '_shtab_unisono_using member' -l timeout -x -d 'how long to wait for name resolution and for the ring at start-up (default: no limit)'
 complete -c unisono -n '_shtab_unisono_using member' -l daemon -d 'use the ring of the local daemon, and serve the programs that connect to that daemon; UNISONO_MEMBER_DAEMON=auto does so unless --peers or --listen is set'
 complete -c unisono -n '_shtab_unisono_using member' -l instance -xka "(__fish_complete_directories)" -d 'instance directory of the daemon (default: $UNISONO_INSTANCE, or the system-wide daemon)'
 complete -c unisono -n '_shtab_unisono_using member' -l admit -x -d 'instead of running a member, let USER connect to the daemon until that restarts; this needs root, and does nothing without --daemon'

@@ -19,7 +19,7 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Callable, Coroutine, Iterable, Iterator
+from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -111,6 +111,7 @@ class Daemon:
         ready_state: What "ready" means for this daemon, as in "not yet a member of a ring".
         pid_file: A path to use instead of the instance's default PID file.
         config_status: The exit status for a configuration with which the daemon cannot start.
+        stop_signals: The signals that stop the daemon. Empty if the caller receives them itself.
     """
 
     start_directory: Path
@@ -126,8 +127,10 @@ class Daemon:
         ready_state: str = "ready",
         pid_file: str | None = None,
         config_status: int = STATUS_FAILURE,
+        stop_signals: Collection[signal.Signals] = _STOP_SIGNALS,
     ) -> None:
         self.name = name
+        self._stop_signals = stop_signals
         self._config_status = config_status
         self._ready_state = ready_state
         self._directory = directory
@@ -141,11 +144,11 @@ class Daemon:
     def run(self, start: Callable[[Daemon], int]) -> int:
         """Call `start`, report any start-up error, and return the exit status for the process."""
         open_standard_streams()
-        for signum in _STOP_SIGNALS:  # until the event loop installs its handlers
+        for signum in self._stop_signals:  # until the event loop installs its handlers
             signal.signal(signum, signal.default_int_handler)
         signal.signal(signal.SIGTTOU, signal.SIG_IGN)  # writing to a terminal must not suspend us
         try:
-            unblock_signals(_STOP_SIGNALS)  # blocked by run_program during imports
+            unblock_signals(self._stop_signals)  # blocked by run_program during imports
             if is_setuid():
                 raise StartupError("refusing to run set-uid or set-gid")
             self.start_directory = self._working_directory()
@@ -368,12 +371,20 @@ class RunningDaemon:
         loop.set_exception_handler(on_error)
         for signum in _STOP_SIGNALS:
             loop.add_signal_handler(signum, on_stop)
+        with self.handle_hangup(on_sighup):
+            unblock_signals(_STOP_SIGNALS)
+            yield
+
+    @contextmanager
+    def handle_hangup(self, on_sighup: Callable[[], None]) -> Iterator[None]:
+        """Handle all signals except those that stop the daemon, and block all of them on exit."""
+        loop = asyncio.get_running_loop()
         loop.add_signal_handler(signal.SIGHUP, on_sighup)
         for signum in _IGNORED_SIGNALS:
             signal.signal(signum, signal.SIG_IGN)
         if self.write_dump is not None:
             loop.add_signal_handler(DUMP_SIGNAL, self.write_dump)
-        unblock_signals(_BLOCKED_SIGNALS)
+        unblock_signals((signal.SIGHUP, *_IGNORED_SIGNALS))
         try:
             yield
         finally:

@@ -34,7 +34,7 @@ def test_log_is_for_operators_and_never_blocks_the_member(
     run = Health.run
 
     async def run_noisily(health: Health) -> None:
-        LoopMonitor(asyncio.get_running_loop(), 0.4)._warn(1)
+        LoopMonitor(asyncio.get_running_loop(), 0.4)._warn(1, "work")
         for _ in range(50):  # more than a pipe holds
             logging.getLogger("noisy").warning("x" * 4000)
         await run(health)

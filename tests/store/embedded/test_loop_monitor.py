@@ -1,12 +1,16 @@
 """Tests of the warning about a blocked event loop."""
 
+import asyncio
+import sys
 import threading
 import time
+from pathlib import Path
+from typing import Any
 
 import pytest
 
 from unisono.store.embedded import loop_monitor
-from unisono.store.embedded.loop_monitor import unwatch_loop, watch_loop
+from unisono.store.embedded.loop_monitor import LoopMonitor, Sample, unwatch_loop, watch_loop
 
 SECONDS_MAX = 20.0
 TIMEOUT_SECONDS = 0.2
@@ -28,13 +32,13 @@ def compute_until(caplog: pytest.LogCaptureFixture, words: str, blocked: threadi
 async def test_blocking_line_is_reported_once(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    blocked, warn = threading.Event(), loop_monitor.LoopMonitor._warn
+    blocked, sample = threading.Event(), loop_monitor.LoopMonitor._sample
 
-    def warn_once_blocked(monitor: loop_monitor.LoopMonitor, seconds: float) -> None:
+    def sample_once_blocked(monitor: loop_monitor.LoopMonitor, before: Sample | None) -> Sample:
         blocked.wait(SECONDS_MAX)  # a slow machine may stall before `compute_until`
-        warn(monitor, seconds)
+        return Sample(*sample(monitor, before)[:3])  # and it may starve this process
 
-    monkeypatch.setattr(loop_monitor.LoopMonitor, "_warn", warn_once_blocked)
+    monkeypatch.setattr(loop_monitor.LoopMonitor, "_sample", sample_once_blocked)
     watch_loop(TIMEOUT_SECONDS, has_peers)
     watch_loop(TIMEOUT_SECONDS, has_peers)
     try:
@@ -65,3 +69,56 @@ async def test_lone_member_may_block(caplog: pytest.LogCaptureFixture) -> None:
         unwatch_loop(is_alone_so_far)
     assert len(checks) >= 2
     assert not caplog.records
+
+
+def judge(*changes: dict[str, Any]) -> None:
+    """Show a monitor with heartbeats of 0.1 s a series of samples, each given by what changed."""
+    monitor = LoopMonitor(asyncio.get_running_loop(), 0.4)
+    before = Sample(0.0, 0.0, sys._getframe(), sleeps=1)
+    for each in changes:
+        monitor._judge(before, before := before._replace(**each))
+
+
+@pytest.mark.parametrize(
+    ("samples", "expected"),
+    [
+        ([{"at": 0.5, "sleeps": 2}], ["not scheduled for 0.4 s: it was stopped"]),
+        ([{"at": 0.5, "sleeps": 2, "heartbeat_at": 0.5}], ["not scheduled for 0.4 s"]),
+        ([{"at": 0.5, "sleeps": 2, "queued": 0.45}], ["it waited for a processor"]),
+        ([{"at": n / 10, "is_queued": True} for n in range(1, 9)], ["it waited for a processor"]),
+        ([{"at": n / 10} for n in range(1, 9)], ["blocked for 0.3 s by "]),
+        ([{"at": 0.5, "sleeps": 80}], ["or by a thread that held the GIL: "]),
+        ([{"at": 0.5, "sleeps": None}], ["unless the process was not scheduled"]),
+        (
+            [{"at": 0.5, "sleeps": 2}, *({"at": n / 10} for n in range(6, 12))],
+            ["not scheduled", "has been blocked"],
+        ),
+    ],
+    ids=["stopped", "resumed", "throttled", "queued", "blocked", "gil", "unknown", "both"],
+)
+async def test_only_time_in_which_the_process_could_run_is_blamed_on_code(
+    caplog: pytest.LogCaptureFixture, samples: list[dict[str, Any]], expected: list[str]
+) -> None:
+    judge(*samples)
+    assert all(words in line for words, line in zip(expected, caplog.messages, strict=True))
+
+
+async def test_repeated_absences_are_summarised(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(loop_monitor, "SUMMARY_SECONDS", 20.05)
+    judge(*({"at": at, "heartbeat_at": at} for at in (*range(1, 22), 21.1)))
+    first, summary = caplog.messages
+    assert "not scheduled for 0.9 s" in first and "not scheduled 20 more times" in summary
+
+
+async def test_thread_that_is_runnable_but_has_not_run_is_queued(tmp_path: Path) -> None:
+    monitor = LoopMonitor(asyncio.get_running_loop(), 0.4)
+    monitor._task = tmp_path
+    (tmp_path / "schedstat").write_text("2000000000 500000000 7\n")
+    (tmp_path / "stat").write_text("9 (python) R 1")
+    first = monitor._sample(None)
+    assert (first.ran, first.queued, first.is_queued) == (2.0, 0.5, False)
+    assert monitor._sample(first).is_queued
+    (tmp_path / "stat").write_text("9 (python) S 1")
+    assert not monitor._sample(first).is_queued

@@ -60,6 +60,8 @@ def main() -> None:
     force_if_requested(data)
     if "--restore" in sys.argv and os.environ["HOSTNAME"].endswith("-0"):
         wait_for_backup(data)
+    # Process 1 would lose a signal that arrives before the member is ready for it.
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
     os.execvp("unisono", ["unisono", "member"])
 
 

@@ -208,6 +208,10 @@ def examine_member(reading: Reading, minutes: float) -> Report:
             remedy = "Use valid --credentials, or run this as a user that the member admits"
         return Report(State.UNKNOWN, [Finding(reading.error, remedy, Cause.UNKNOWN)])
     ring = _examine_ring(reading.ring, minutes) if reading.ring else []
+    if reading.ring and store.throttling:  # that finding explains this member's pauses
+        me = reading.ring.get("daemon", {}).get("node_id")
+        own = [x for x in ring if x.cause is Cause.PAUSED and me in x.nodes]
+        ring = [x for x in ring if x not in own or (x.end is None and len(x.nodes) > 1)]
     findings = [*find_faults(store), *(x for x in ring if x.end is None), *find_risks(store)]
     notes = [*list_notes(store), *(f"earlier: {x.text}" for x in ring if x.end is not None)]
     if reading.ring and len(store.voters) < store.size:  # the log has never heard of these

@@ -27,7 +27,7 @@ RECURRENCE_SECONDS_MAX: Final = 15.0
 """A fault that has occurred repeatedly counts as ongoing for up to this long after it last did."""
 ROW_AGE_MS_MAX: Final = 10_000
 """The age up to which a row shows that its node is reachable."""
-_RECURRING_KINDS: Final = (Kind.PAUSED, Kind.LINK_DOWN, Kind.CLIENT_REFUSED)
+_RECURRING_KINDS: Final = (Kind.PAUSED, Kind.SHORT_PAUSE, Kind.LINK_DOWN, Kind.CLIENT_REFUSED)
 _LINK_KINDS: Final = (
     Kind.NO_CONTACT,
     Kind.LINK_DOWN,

@@ -170,6 +170,9 @@ def _describe_pauses(evidence: Evidence, pauses: list[Episode]) -> str:
     nodes = {episode.node for episode in pauses}
     stuttering = [episode for episode in pauses if episode.kind == Kind.STUTTERING]
     detail = worst(stuttering or pauses).detail
+    overloads = [item for item in evidence.episodes(Kind.OVERLOADED) if item.node in nodes]
+    if overloads := [item for item in overloads if item.period.overlaps(span(pauses), 0)]:
+        detail += f", and {worst(overloads).detail}"
     if len(nodes) > 1:
         return (
             f"{evidence.names(nodes)} were paused at the same time, so they may share an "

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.limits import MIB
+from unisono._os.linux.cpu_quota import THROTTLED_SHARE_MIN, list_quotas
 from unisono._os.linux.memory import CGROUPS, list_cgroups
 from unisono.cli.doctor.evidence import Evidence
 from unisono.cli.doctor.report import Cause, Finding, attempt
@@ -16,7 +17,6 @@ PROC: Final = Path("/proc")
 NEARLY_ALL: Final = 0.9
 CLIENT_DESCRIPTORS: Final = 9
 """The number of file descriptors that one more libqb connection takes."""
-THROTTLED_SHARE_MIN: Final = 0.2
 SMALL_CPU_QUOTA: Final = 0.25
 """A quota below this share of a processor delays the token even if it causes no long pause."""
 _RAISE_LIMIT: Final = "Raise the limit in the daemon's unit or container, or with `prlimit`"
@@ -115,16 +115,10 @@ def _check_memory_and_tasks(pid: int) -> Iterator[tuple[str, str]]:
 
 
 def _check_processor(pid: int, *, is_stalling: bool) -> Iterator[tuple[str, str]]:
-    for group in _cgroups(pid):
-        counts = _fields(group / "cpu.stat")
-        throttled, periods = (int(counts.get(name, 0)) for name in ("nr_throttled", "nr_periods"))
-        if throttled > THROTTLED_SHARE_MIN * periods:
-            legacy = [_read(group / f"cpu.cfs_{name}_us") for name in ("quota", "period")]
-            quota, period = _read(group / "cpu.max").split() or legacy
-            share = _limit(quota) / int(period)
-            if share < (math.inf if is_stalling else SMALL_CPU_QUOTA):
-                text = f"is throttled by the CPU quota of {share:.1%} of control group {group}"
-                yield f"{text}, in {throttled} of {periods} periods", _RAISE_LIMIT
+    for share, group, throttled, periods in list_quotas(_cgroups(pid)):
+        if throttled > THROTTLED_SHARE_MIN * periods and (is_stalling or share < SMALL_CPU_QUOTA):
+            text = f"is throttled by the CPU quota of {share:.1%} of control group {group}"
+            yield f"{text}, in {throttled} of {periods} periods", _RAISE_LIMIT
     if is_stalling and os.sched_getscheduler(pid) == os.SCHED_IDLE:
         yield "stalls, and runs only on an idle processor", f"Run `chrt --other -p 0 {pid}`"
     elif is_stalling and (nice := os.getpriority(os.PRIO_PROCESS, pid)) > max(0, os.nice(0)):

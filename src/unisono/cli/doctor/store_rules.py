@@ -129,6 +129,9 @@ def check_split(service: str, warnings: Collection[str]) -> Iterator[Finding]:
 def find_risks(store: Overview) -> Iterator[Finding]:
     """Yield what needs attention although calls succeed."""
     yield from (x.describe() for x in list_resources(store) if x.warning <= x.used < x.limit)
+    if store.throttling:
+        remedy = "Raise or remove the CPU limit of its container or unit"
+        yield Finding(f"{store.name} is {store.throttling}", remedy, Cause.PAUSED)
     for what, latency, remedy, cause in (
         ("Disk writes", store.disk_latency, _CHECK_DISK, Cause.SLOW_DISK),
         ("Commits", store.commit_latency, _CHECK_VOTERS, Cause.LATENCY),

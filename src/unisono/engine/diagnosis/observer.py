@@ -519,7 +519,7 @@ class Pauses:
         self.count += 1
         self.total_ns += late_ns
         kind = Kind.PAUSED if late_ns >= LONG_PAUSE_NS else Kind.SHORT_PAUSE
-        detail = f"the process did not run for at least {late_ns / SECOND:.1f} s"
+        detail = f"the process did not run, or was blocked, for at least {late_ns / SECOND:.1f} s"
         self._history.record(Subject(kind, self._node), now, detail, late_ns // MS, late_ns)
 
     def next_tick(self, now: Nanos) -> Nanos | None:

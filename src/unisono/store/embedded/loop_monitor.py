@@ -3,18 +3,24 @@
 A blocked loop cannot report on itself, so a thread does, once per stall and while the stall is
 still in progress. There is one thread per loop, which exits with the loop's last embedded member.
 The monitor only logs; it is the other members that remove an unresponsive one.
+
+Time in which the process was not scheduled does not count as blocked, since the line that happened
+to be running is innocent. It has a warning of its own, whose repeats are summarised.
 """
 
 import asyncio
+import math
+import resource
 import sys
 import sysconfig
 import threading
 import time
 import traceback
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from types import FrameType
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from unisono.store.embedded.member_log import LOGGER
 
@@ -25,6 +31,9 @@ LATE_HEARTBEATS: Final = 2
 
 A stall is noticed up to two intervals after that, so the warning precedes the member's exclusion.
 """
+SUMMARY_SECONDS: Final = 600.0
+_QUEUED: Final = "it waited for a processor, because the host is busy or a CPU quota is used up"
+_STOPPED: Final = "it was stopped, frozen or swapped out, or its host or VM was paused or busy"
 LIBRARY_PATHS: Final = (
     sysconfig.get_path("stdlib"),
     sysconfig.get_path("purelib"),
@@ -36,12 +45,29 @@ HasPeers: TypeAlias = Callable[[], bool]
 """Returns whether a member knows of any others. A lone member may block for as long as it likes."""
 
 
+class Sample(NamedTuple):
+    """What the monitor's thread sees when it wakes. Times are in seconds."""
+
+    at: float
+    heartbeat_at: float
+    frame: FrameType | None
+    sleeps: int | None = None
+    """How often the monitor's thread has gone to sleep, or None if the system does not say."""
+    ran: float = 0.0
+    """The processor time of the loop's thread."""
+    queued: float = 0.0
+    """The total of that thread's completed waits for a processor, including throttling."""
+    is_queued: bool = False
+    """Whether it has been waiting for one since the previous sample."""
+
+
 class LoopMonitor:
     """A stall detector for one event loop, shared by all members on that loop."""
 
     __slots__ = (
         "_heartbeat_at", "_heartbeat_seconds", "_loop", "_members", "_stop_event", "_thread",
-        "_thread_id", "_timeout_seconds", "_timer",
+        "_thread_id", "_timeout_seconds", "_timer", "_task", "_excused_seconds", "_blamed_at",
+        "_last_absence", "_absences", "_summary_at",
     )  # fmt: skip
 
     def __init__(self, loop: asyncio.AbstractEventLoop, timeout_seconds: float) -> None:
@@ -58,6 +84,11 @@ class LoopMonitor:
         self._members: list[HasPeers] = []
         self._stop_event = threading.Event()
         self._thread_id = threading.get_ident()
+        self._task = Path(f"/proc/self/task/{threading.get_native_id()}")
+        self._excused_seconds = 0.0
+        """For how long the process has not been scheduled since the last heartbeat."""
+        self._blamed_at = self._summary_at = -math.inf
+        self._absences, self._last_absence = 0, ""
         self._timer: asyncio.TimerHandle | None = None
         # A daemon thread, so that it does not delay a process that exits without cleaning up.
         self._thread = threading.Thread(target=self._run, name="unisono-loop-watch", daemon=True)
@@ -84,20 +115,57 @@ class LoopMonitor:
         self._timer = self._loop.call_later(self._heartbeat_seconds, self._heartbeat)
 
     def _run(self) -> None:
-        warned_at = 0.0
+        before = self._sample(None)
         while not self._stop_event.wait(self._heartbeat_seconds):
             if self._loop.is_closed():  # the member was never stopped
                 return
-            heartbeat_at = self._heartbeat_at
-            stall_seconds = time.monotonic() - heartbeat_at - self._heartbeat_seconds
-            is_late = stall_seconds > LATE_HEARTBEATS * self._heartbeat_seconds
-            if is_late and heartbeat_at != warned_at and any(each() for each in [*self._members]):
-                warned_at = heartbeat_at
-                self._warn(stall_seconds)
+            sample = self._sample(before)
+            if any(each() for each in [*self._members]):
+                self._judge(before, sample)
+            before = sample = sample._replace(frame=None)  # a frame keeps its variables alive
 
-    def _warn(self, stall_seconds: float) -> None:
+    def _sample(self, before: Sample | None) -> Sample:
+        # This comes first, because reading a file releases the GIL and lets the loop move on.
         frame = sys._current_frames().get(self._thread_id)
-        culprit = "a thread that has exited" if frame is None else describe_frame(frame)
+        sample = Sample(time.monotonic(), self._heartbeat_at, frame)
+        with suppress(AttributeError, OSError):  # only Linux has these
+            sample = sample._replace(sleeps=resource.getrusage(resource.RUSAGE_THREAD).ru_nvcsw)
+            ran, queued, _ = (int(x) / 1e9 for x in (self._task / "schedstat").read_bytes().split())
+            is_idle = before is not None and ran == before.ran > 0
+            is_queued = is_idle and b") R " in (self._task / "stat").read_bytes()
+            sample = sample._replace(ran=ran, queued=queued, is_queued=is_queued)
+        return sample
+
+    def _judge(self, before: Sample, sample: Sample) -> None:
+        interval, elapsed = self._heartbeat_seconds, sample.at - before.at
+        limit, late = LATE_HEARTBEATS * interval, elapsed - interval
+        # This thread is also late if C code holds the GIL. But then it keeps waking to ask for it.
+        sleeps = (sample.sleeps or 0) - (before.sleeps or 0)
+        stopped = late - sleeps * sys.getswitchinterval() if sample.sleeps else 0.0
+        queued = elapsed if sample.is_queued else min(sample.queued - before.queued, elapsed)
+        if sample.heartbeat_at != before.heartbeat_at:
+            self._excused_seconds = 0.0
+        was_absent = self._excused_seconds > limit
+        stall_seconds = sample.at - sample.heartbeat_at - interval
+        delay = max(stall_seconds, late, 0.0)  # waits that delayed nothing do not count
+        self._excused_seconds = min(self._excused_seconds + max(stopped, queued), delay)
+        if stall_seconds - self._excused_seconds > limit and sample.heartbeat_at != self._blamed_at:
+            self._blamed_at = sample.heartbeat_at
+            culprit = describe_frame(sample.frame) if sample.frame else "a thread that has exited"
+            if late > limit:
+                culprit += " or by a thread that held the GIL"
+                culprit += "" if sample.sleeps else ", unless the process was not scheduled"
+            self._warn(stall_seconds, culprit)
+        elif self._excused_seconds > limit and not was_absent:
+            self._absences += 1
+            cause = _QUEUED if 2 * queued > stopped else _STOPPED
+            self._last_absence = f"{self._excused_seconds:.1f} s: {cause}"
+        if self._absences and sample.at >= self._summary_at:
+            repeats = f"{self._absences} more times, most recently " if self._absences > 1 else ""
+            LOGGER.warning("This process was not scheduled %sfor %s", repeats, self._last_absence)
+            self._absences, self._summary_at = 0, sample.at + SUMMARY_SECONDS
+
+    def _warn(self, stall_seconds: float, culprit: str) -> None:
         text = (
             f"The event loop has been blocked for {stall_seconds:.1f} s by {culprit}: the other "
             f"members are waiting for this one and will remove it after "

@@ -51,7 +51,7 @@ EMBEDDED_TEMPLATES: Final = {
         _INFO, "Socket buffers are limited to {a} bytes: raise net.core.rmem_max and wmem_max"
     ),
     LogEvent.PAUSE_DETECTED: Template(
-        _WARNING, "The event loop was blocked for {a} ms: this member may have been removed"
+        _INFO, "This member was unresponsive for {a} ms, and may have been removed"
     ),
     LogEvent.TOKEN_LOST: Template(_INFO, "A member has failed"),
     LogEvent.MEMBER_SILENT: Template(_INFO, "{peer} is unreachable"),

@@ -60,6 +60,8 @@ from unisono.store.embedded.peer_table import Addresses, NameResolver, NotResolv
 from unisono.store.server.keyring import Keyring
 
 RESOLVE_RETRY_SECONDS: Final = 0.5
+STALE_NAME_SECONDS_MAX: Final = 30.0
+"""How long an advertised name that leads elsewhere may be stale, rather than a NAT's address."""
 INCOMPLETE_REFRESH_SECONDS: Final = 1.0
 """Interval between name lookups while a member is missing, since it may have moved."""
 COMPLETE_REFRESH_SECONDS: Final = 10.0
@@ -205,7 +207,8 @@ class _MemberHandle:
     async def _resolve_local_address(self) -> Addresses:
         """Resolve all hosts, retrying until the local address is known. May raise UsageError."""
         now, reported = asyncio.get_running_loop().time, ""
-        halfway = (now() + self._deadline) / 2 - RESOLVE_RETRY_SECONDS
+        halfway = min((now() + self._deadline) / 2, now() + STALE_NAME_SECONDS_MAX)
+        halfway -= RESOLVE_RETRY_SECONDS
         while True:
             addresses = await self._resolver.resolve_all()
             try:

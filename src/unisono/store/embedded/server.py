@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager, closing, nullcontext
@@ -78,6 +79,8 @@ class Server:
         self.options = options
         self.member: Member | None = None
         """The member, while it runs."""
+        self.waiting_for = ""
+        """What the start is waiting for, in words."""
         self._keyring = keyring
         self._read_blackbox = read_blackbox
         self._stack = AsyncExitStack()
@@ -88,11 +91,16 @@ class Server:
         data_dir = self.options.data_dir
         await preload(*RING_MODULES, *(MEMBER_MODULES if data_dir else ()))
         async with AsyncExitStack() as stack:
+            self.waiting_for = "a ring: its nodes are unreachable, overloaded or still starting"
+            stack.callback(setattr, self, "waiting_for", "")
             await stack.enter_async_context(self.node)
             if data_dir is not None:
+                self.waiting_for = "the data to load, and for the ring to admit this member"
                 self.member = await self._start_member(stack, data_dir)
                 stack.push_async_callback(self.member.close)
             self._stack = stack.pop_all()
+        if self.node._timeout == math.inf:  # a member that fails must not wait forever to leave
+            self.node._timeout = TIMEOUT_SECONDS
         return self
 
     async def __aexit__(self, *_exception: object) -> None:

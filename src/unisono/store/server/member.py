@@ -27,6 +27,7 @@ from unisono._base.inline_calls import run_inline
 from unisono._base.limits import GROUP_NAME_BYTES_MAX, MIB, REPLICA_GROUP_PREFIX
 from unisono._daemon.time_shares import Demand, Stopwatch
 from unisono._os import forks
+from unisono._os.linux.cpu_quota import THROTTLED_SHARE_MIN, list_quotas
 from unisono._os.linux.memory import read_memory_limit, read_resident_bytes
 from unisono.replication.driver import LOG, ReplicaDriver
 from unisono.replication.events import Synced
@@ -67,6 +68,8 @@ REFRESH_SECONDS_MAX: Final = 0.2
 _HEADROOM_BYTES: Final = MIB
 """With less room than one large write needs, a member counts as full."""
 MEMORY_POLL_SECONDS: Final = 10.0
+THROTTLING_QUIET_SECONDS: Final = 600.0
+"""How long throttling must have ceased before it is logged again."""
 DISK_FACTOR: Final = 5
 """Two snapshots, as much log, and the watch histories, results and locks in each of the four."""
 MEMORY_FACTOR: Final = 3
@@ -567,6 +570,9 @@ class CapacityMonitor:
         self._volume: Volume | None = None
         self._memory_limit_bytes, self._memory_read_at = 0, -inf
         self._is_reporting = self._is_short = False
+        self.throttling = ""
+        """How a CPU quota has held this process back between the last two readings, if at all."""
+        self._cpu_counts, self._throttled_at = (0, 0), -inf
 
     @contextmanager
     def running(self) -> Iterator[None]:
@@ -643,8 +649,25 @@ class CapacityMonitor:
         now = asyncio.get_running_loop().time()
         if now >= self._memory_read_at + MEMORY_POLL_SECONDS:
             self._memory_limit_bytes, self._memory_read_at = read_memory_limit(), now
+            self._measure_throttling(now)
         limit = self._memory_limit_bytes
         return max((limit - PROCESS_BYTES) // MEMORY_FACTOR, limit // _SMALLEST_SHARE)
+
+    def _measure_throttling(self, now: float) -> None:
+        self.throttling = ""
+        # The event loop cannot use more than one processor, so a larger quota is for others.
+        if (quota := min(list_quotas(), default=None)) is None or quota.share >= 1:
+            return
+        before, self._cpu_counts = self._cpu_counts, (quota.throttled, quota.periods)
+        throttled, periods = quota.throttled - before[0], quota.periods - before[1]
+        if throttled > THROTTLED_SHARE_MIN * periods > 0:
+            self.throttling = (
+                f"throttled by a CPU quota of {quota.share:.1%} of a processor, "
+                f"in {throttled / periods:.0%} of the recent periods"
+            )
+            if now > self._throttled_at + THROTTLING_QUIET_SECONDS:
+                LOG.warning("This process is %s: raise its CPU limit", self.throttling)
+            self._throttled_at = now
 
     def _report(self, report: Capacity) -> None:
         catalog, quota = self._catalog, self._catalog.quota_bytes

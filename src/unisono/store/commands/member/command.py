@@ -2,6 +2,7 @@
 
 import argparse
 import gc
+import math
 import os
 import pwd
 from collections.abc import Mapping, Sequence
@@ -19,12 +20,13 @@ from unisono._os.command import (
     report_error,
 )
 from unisono.store.client.member_options import DEFAULT_NAMESPACE
+from unisono.store.commands.member.stop_signals import StopSignals
 from unisono.store.wire.addresses import is_tcp
 
 VARIABLE_PREFIX: Final = "UNISONO_MEMBER_"
 DAEMON_VARIABLE: Final = f"{VARIABLE_PREFIX}DAEMON"
 SECONDS_MAX: Final = 86_400.0
-DEFAULTS: Final = {"name": "default", "namespace": DEFAULT_NAMESPACE, "timeout": 60.0}
+DEFAULTS: Final = {"name": "default", "namespace": DEFAULT_NAMESPACE, "timeout": math.inf}
 """Applied last, so that an option that is None can be taken from the environment."""
 _RING_OPTIONS: Final = ("name", "listen", "advertise", "peers", "failover_timeout")
 _BOOLEANS: Final = {"1": True, "true": True, "yes": True, "0": False, "false": False, "no": False}
@@ -110,7 +112,8 @@ def _add_cluster(group: argparse._ArgumentGroup) -> None:
         "--timeout",
         type=between(0.1, SECONDS_MAX, float),
         metavar="SECONDS",
-        help="how long to wait for name resolution and for the ring at start-up (default: 60)",
+        help="how long to wait for name resolution and for the ring at start-up "
+        "(default: no limit)",
     )
 
 
@@ -248,6 +251,7 @@ def run(arguments: Sequence[str]) -> int:
     options = parse(arguments, os.environ)
     if options.admit:
         return _admit(options.admit, options.instance) if options.daemon else 0
+    signals = StopSignals()
     gc.disable()
     from unisono.store.commands.member.service import (
         serve,  # --help should not wait for these imports
@@ -255,4 +259,7 @@ def run(arguments: Sequence[str]) -> int:
 
     gc.freeze()  # or every full collection would pause the member to visit all of its code
     gc.enable()
-    return serve(options)
+    status = serve(options, signals)
+    if signals.was_received:  # the deadline's thread cannot run while the interpreter shuts down
+        os._exit(status)
+    return status

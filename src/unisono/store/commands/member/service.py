@@ -14,15 +14,15 @@ import logging
 import os
 import socket
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final, Generic, TypeVar
 from urllib.parse import quote
 
 from unisono._base.config.log_settings import LoggingSettings
-from unisono._base.errors import StorageError, UnisonoError, UsageError
-from unisono._base.log_events import Level
+from unisono._base.errors import ClusterError, CsError, StorageError, UnisonoError, UsageError
+from unisono._base.log_events import STOPPED_BY_SIGNAL, Level
 from unisono._daemon.daemon import Daemon, RunningDaemon
 from unisono._daemon.http_server import PLAIN_TEXT, HttpError, Request, Response
 from unisono._daemon.http_server import Server as HttpServer
@@ -32,8 +32,10 @@ from unisono._os.command import EXIT_FAILED, EXIT_REFUSED, EXIT_USAGE, printable
 from unisono._os.linux.endpoint_server import check_instance_directory, make_instance_directory
 from unisono._os.linux.listen_socket import UNIX, Listener
 from unisono.blackbox.file_blackbox import FileBlackbox
+from unisono.engine.client.aio.retry import retry
 from unisono.engine.client.instance import find_instance
 from unisono.replication.driver import LOG
+from unisono.replication.interfaces import FilesLost
 from unisono.replication.storage.records import is_io_error
 from unisono.store.client.member_options import DEFAULT_NAMESPACE
 from unisono.store.client.url import (
@@ -44,6 +46,7 @@ from unisono.store.client.url import (
     private_socket,
 )
 from unisono.store.commands.member.checks import blame, check_address, check_data_dir, name_options
+from unisono.store.commands.member.stop_signals import StopSignals
 from unisono.store.embedded.server import Server
 from unisono.store.metrics import measure_status, measure_store
 from unisono.store.server.clients import ServeOptions
@@ -55,6 +58,10 @@ from unisono.store.wire.addresses import is_tcp
 
 T = TypeVar("T")
 STATUS_POLL_SECONDS: Final = 0.25
+WAIT_REPORT_SECONDS: Final = 5.0
+DAEMON_SECONDS_MAX: Final = 60.0
+DAEMON_RETRY_SECONDS_MAX: Final = 2.0
+_DAEMON_NOT_READY: Final = (CsError.LIBRARY, CsError.TIMEOUT, CsError.TRY_AGAIN, CsError.BUSY)
 NODE_LIST_POLL_SECONDS: Final = 2.0
 COMMIT_SECONDS_MAX: Final = 0.8
 """Shorter than the default timeout of a Kubernetes probe, so that the reason gets through."""
@@ -65,23 +72,28 @@ LOG_MESSAGE_CHARS_MAX: Final = 8_192
 """Enough for a traceback."""
 
 
-def serve(options: argparse.Namespace) -> int:
+def serve(options: argparse.Namespace, signals: StopSignals) -> int:
     """Run the member until it is stopped, and return the exit status."""
 
     def start(daemon: Daemon) -> int:
         log = start_logging(as_json=options.json)
         with closing(FileBlackbox()) as blackbox:
             log.listener = blackbox.listener
-            return daemon.serve_with_log(partial(_run, options, blackbox), log)
+            return daemon.serve_with_log(partial(_run, options, signals, blackbox), log)
 
-    return Daemon("unisono member", foreground=True).run(start)
+    return Daemon("unisono member", foreground=True, stop_signals=()).run(start)
 
 
-async def _run(options: argparse.Namespace, blackbox: FileBlackbox, running: RunningDaemon) -> int:
+async def _run(
+    options: argparse.Namespace,
+    signals: StopSignals,
+    blackbox: FileBlackbox,
+    running: RunningDaemon,
+) -> int:
     service = None
     try:
         service = _Service(options, blackbox, running)
-        await service.run()
+        await service.run(signals)
     except (UnisonoError, OSError) as error:
         LOG.error("%s", name_options(error))
         # Every restart costs the other members a view change, and can cure only an I/O error.
@@ -117,22 +129,68 @@ class _Service:
                 check_address(
                     address, self._data_dir, may_await_dns=bool(options.peers or options.listen)
                 )
-        self._is_stopping = False
+        self._is_stopping = self._has_started = False
+        self._waits: set[str] = set()
 
-    async def run(self) -> None:
-        task = asyncio.create_task(self._serve())
+    async def run(self, signals: StopSignals) -> None:
+        loop, task = asyncio.get_running_loop(), asyncio.create_task(self._serve())
 
-        def stop(*_reason: object, **_options: object) -> None:
-            if not self._is_stopping:  # a second signal must not interrupt the final checkpoint
+        def stop() -> None:
+            self._running.readiness.stopping(STOPPED_BY_SIGNAL)
+            if not self._is_stopping:  # a failed member may be waiting for its lock holders
                 self._is_stopping = True
                 task.cancel()
 
-        with self._running.handle_signals(stop, self._running.log.reopen):
-            # A stray exception must not cost the cluster a vote.
-            asyncio.get_running_loop().set_exception_handler(None)
+        def on_signal() -> None:
+            with suppress(RuntimeError):  # the loop has closed
+                loop.call_soon_threadsafe(stop)
+
+        signals.on_signal, signals.on_deadline = on_signal, self._on_deadline
+        with self._running.handle_hangup(self._running.log.reopen):
             await asyncio.wait([task])
         if not task.cancelled():
             task.result()
+
+    def _on_deadline(self) -> bool:
+        # A successor would start empty, and grant the locks again; see `outlast_holders`.
+        if (member := self._server.member) and isinstance(member.error, FilesLost):
+            return False
+        LOG.warning("No time to finish stopping; the next start will replay the log")
+        return True
+
+    async def _start(self, stack: AsyncExitStack) -> Server:
+        """Start the server once there is a ring, and say what it is waiting for."""
+
+        def should_retry(error: ClusterError) -> bool:
+            if not self._options.daemon or error.code not in _DAEMON_NOT_READY:
+                return False
+            self._report_wait(f"the daemon: {error}")
+            self._report_started()  # or a daemon that is disabled would hold up the host's boot
+            return True
+
+        async def explain() -> None:
+            while True:
+                await asyncio.sleep(WAIT_REPORT_SECONDS)
+                self._report_wait(self._server.waiting_for)
+
+        with ExitStack() as waiting:
+            waiting.callback(asyncio.create_task(explain()).cancel)
+            deadline = asyncio.get_running_loop().time() + self._options.timeout
+            start = partial(stack.enter_async_context, self._server)
+            return await retry(start, should_retry, deadline, delay_max=DAEMON_RETRY_SECONDS_MAX)
+
+    def _report_wait(self, reason: str) -> None:
+        if reason and reason not in self._waits:
+            self._waits.add(reason)
+            LOG.warning("Waiting for %s", reason)
+            self._running.readiness.update(f"waiting for {reason}")
+
+    def _report_started(self) -> None:
+        if not self._has_started:
+            self._has_started = True
+            started: asyncio.Future[str] = asyncio.Future()
+            started.set_result("starting")
+            self._running.readiness.watch(started)
 
     def _create_server(self) -> Server:
         options = self._options
@@ -141,11 +199,13 @@ class _Service:
             key_file=options.key_file,
             data_dir=self._data_dir,
             namespace=options.namespace,
-            timeout=options.timeout,
             read_blackbox=self._blackbox.read,
         )
         if options.daemon:
-            return create(find_instance(options.instance) or DAEMON, voters=options.size)
+            # `_start` repeats an attempt that times out, which keeps later queries bounded.
+            seconds = min(options.timeout, DAEMON_SECONDS_MAX)
+            url = find_instance(options.instance) or DAEMON
+            return create(url, voters=options.size, timeout=seconds)
         return create(
             options.name,
             listen=options.listen,
@@ -153,6 +213,7 @@ class _Service:
             peers=options.peers,
             size=options.size,
             failover_timeout=options.failover_timeout,
+            timeout=options.timeout,
         )
 
     async def _serve(self) -> None:
@@ -163,7 +224,7 @@ class _Service:
                 preload_metrics()
                 with blame("--probe"):
                     probe = stack.enter_context(closing(Listener(options.probe, is_public=True)))
-            server = await stack.enter_async_context(self._server)
+            server = await self._start(stack)
             admission = ServeOptions(
                 tuple(self._addresses),
                 users=options.allow_user or (),
@@ -220,10 +281,7 @@ class _Service:
         """Keep the service manager informed, and raise if the replica fails."""
         readiness = self._running.readiness
         status = "starting"
-        # Waiting for a majority would block `systemctl start` on the first node.
-        started: asyncio.Future[str] = asyncio.Future()
-        started.set_result(status)
-        readiness.watch(started)
+        self._report_started()  # waiting for a majority would block the first `systemctl start`
         await asyncio.sleep(0)  # let that report precede the updates
         while not member.has_ended:
             if (current := health.explain() or "ready") != status:

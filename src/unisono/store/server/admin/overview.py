@@ -78,6 +78,7 @@ class Overview(StoreStatus):
     credentials_expire_in_seconds: dict[str, float] = field(default_factory=dict)
     keys: dict[str, str]
     events: dict[str, int]
+    throttling: str = ""
 
     @property
     def is_ready(self) -> bool:

@@ -104,6 +104,7 @@ def summarize_member(
         credentials_expire_in_seconds=dict(islice(remaining.items(), ROWS_MAX)),
         keys=dict(member.keyring.fingerprints),
         events=dict(driver.core.counters),
+        throttling=member.capacity.throttling,
     )
 
 
