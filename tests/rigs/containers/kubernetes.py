@@ -15,6 +15,8 @@ CONTROL_PLANE: Final = "10.99.0.1"
 API_SERVICE: Final = "10.96.0.1"
 VOLUMES: Final = 64
 """A volume is not reused after its claim has been deleted."""
+LOCAL_VOLUMES: Final = 16
+"""For each node."""
 COREFILE: Final = """
 cluster.local {
     kubernetes {
@@ -42,7 +44,12 @@ echo 16384 >"/sys/fs/cgroup/cpu/$1/cpu.shares"  # or the control plane starves t
 containerd --config "$2/containerd.toml" &
 until ctr --address "/run/$1.sock" --namespace k8s.io images import "$4"; do sleep 0.5; done
 until kubectl get --raw /readyz; do sleep 1; done
+echo $$ >"$2/kubelet.pid"
 exec kubelet --config "$2/kubelet.json" --kubeconfig "$KUBECONFIG" --node-ip "$3"
+"""
+CUT_POWER: Final = """
+kill -STOP "$(cat "$1/kubelet.pid")"
+find "/sys/fs/cgroup/pids/$1" -name cgroup.procs -exec cat {} + | xargs -r kill -KILL || true
 """
 
 
@@ -52,8 +59,9 @@ def kubernetes() -> Iterator[Sandbox]:
 
     Every node has the image `unisono:dev`. Claims without a storage class get a volume of up to
     100 GiB that honours `fsGroup` and that any node can mount; its files are in the sandbox's
-    `directory`, below volumes/NAME. Commands in the sandbox can reach the pods and resolve their
-    full names. There is no kube-proxy, so only headless services and `kubernetes` itself work.
+    `directory`, below volumes/NAME. A volume of the class `local` belongs to the node of its first
+    pod. Commands in the sandbox can reach the pods and resolve their full names. There is no
+    kube-proxy, so only headless services and `kubernetes` itself work.
     """
     images = image_archive()
     with sandbox("kubernetes") as box:
@@ -69,6 +77,17 @@ def kubernetes() -> Iterator[Sandbox]:
         box.wait_for("kubectl", "get", "serviceaccount", "default")
         box.wait_for("kubectl", "wait", "--for=condition=Ready", "node", *NODES)
         yield box
+
+
+@contextmanager
+def dead_node(box: Sandbox, name: str) -> Iterator[None]:
+    """Kill a node's pods and silence its kubelet during the block, without telling Kubernetes."""
+    box.run("sh", "-ec", CUT_POWER, "sh", name)
+    try:
+        yield
+    finally:
+        box.run("kill", "-CONT", (box.directory / name / "kubelet.pid").read_text().strip())
+        box.wait_for("kubectl", "wait", "--for=condition=Ready", "node", name)
 
 
 def _start_api_server(box: Sandbox) -> None:
@@ -174,18 +193,27 @@ def _start_node(box: Sandbox, number: int, name: str, images: Path) -> None:
 
 
 def _create_volumes(box: Sandbox) -> None:
-    any_node = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}
-    volumes = []
-    for number in range(VOLUMES):
+    local = {
+        "apiVersion": "storage.k8s.io/v1",
+        "kind": "StorageClass",
+        "metadata": {"name": "local"},
+        "provisioner": "kubernetes.io/no-provisioner",
+        "volumeBindingMode": "WaitForFirstConsumer",
+    }
+    kinds = [("", NODES)] * VOLUMES + [("local", (node,)) for node in NODES] * LOCAL_VOLUMES
+    items = [local]
+    for number, (storage_class, nodes) in enumerate(kinds):
         path = box.directory / "volumes" / f"volume{number}"
         (path / "lost+found").mkdir(0o700, parents=True)  # as on a new ext4 file system
+        term = {"key": "kubernetes.io/hostname", "operator": "In", "values": nodes}
         spec = {
             "accessModes": ["ReadWriteOnce"],
             "capacity": {"storage": "100Gi"},
             "local": {"path": str(path)},
-            "nodeAffinity": {"required": {"nodeSelectorTerms": [any_node]}},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [term]}]}},
+            "storageClassName": storage_class,
         }
         kind = {"apiVersion": "v1", "kind": "PersistentVolume"}
-        volumes.append({**kind, "metadata": {"name": path.name}, "spec": spec})
-    listing = json.dumps({"apiVersion": "v1", "kind": "List", "items": volumes})
+        items.append({**kind, "metadata": {"name": path.name}, "spec": spec})
+    listing = json.dumps({"apiVersion": "v1", "kind": "List", "items": items})
     box.run("kubectl", "create", "--validate=false", "-f", "-", stdin=listing.encode())
