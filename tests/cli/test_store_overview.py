@@ -170,6 +170,37 @@ def test_each_problem_has_a_cause_and_a_verdict() -> None:
     assert not causes(replace(healthy, disk_free_bytes=50 << 30, disk_total_bytes=1 << 40))
 
 
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("machines", "expected"),
+    [
+        (["a", "b", "c"], []),
+        (["", "", "a"], []),
+        (["a"], []),
+        (["a", "a", "b", "b", "c"], []),
+        (["a\x1b", "", "a\x1b"], ["2 of 3 voters run on a?"]),
+    ],
+)
+def test_every_member_warns_of_a_majority_on_one_machine(
+    machines: list[str], expected: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = Cluster(len(machines))
+
+    async def main() -> None:
+        async with AsyncExitStack() as stack:
+            nodes = []
+            for node, machine in zip(cluster.nodes, machines, strict=True):
+                monkeypatch.setenv("UNISONO_MACHINE", machine)
+                nodes.append(await stack.enter_async_context(cluster.member(node)))
+            for node in nodes:
+                await node.ready()
+                store = await read(node)
+                assert [each.text for each in find_risks(store)] == expected
+                assert causes(store) == [Cause.SHARED_MACHINE] * len(expected)
+
+    cluster.run(main())
+
+
 def test_doctor_says_when_queues_refuse_jobs() -> None:
     healthy = simulate(Cluster(1), read)
     for percent in (85, 95):

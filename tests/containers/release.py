@@ -59,7 +59,7 @@ class Release:
         return self.box.wait_for("bash", "-c", command, seconds=SECONDS_MAX).decode()
 
     def status(self) -> dict[str, Any]:
-        return json.loads(self.retry("kubectl exec shop-0 -- unisono admin status --json"))
+        return json.loads(self.retry("kubectl exec service/shop -- unisono admin status --json"))
 
     def wait_for_voters(self, count: int) -> None:
         """Wait until there are that many pods, and all are current, ready and voters."""
@@ -77,8 +77,15 @@ class Release:
         names = " ".join(f"pvc/data-shop-{each} pod/shop-{each}" for each in ordinals)
         self.run(f"kubectl delete {names}")
 
-    def start_application(self) -> None:
-        """Start `writer.py` with the settings that the chart's notes give."""
+    def nodes(self) -> dict[str, str]:
+        """Return the node of each member that has one."""
+        pods = json.loads(self.run(f"kubectl get pods -l {MEMBERS} -o json"))["items"]
+        return {
+            x["metadata"]["name"]: x["spec"]["nodeName"] for x in pods if "nodeName" in x["spec"]
+        }
+
+    def start_application(self, node: str = "") -> None:
+        """Start `writer.py` with the settings in the chart's notes, on `node` if one is given."""
         notes = self.run("helm get notes shop")
         spec = yaml.safe_load(re.findall(r"(?s)\n\n(  containers:.*?)\n\n", notes)[0])
         spec["terminationGracePeriodSeconds"] = 1
@@ -96,7 +103,7 @@ class Release:
                 "capabilities": {"drop": ["ALL"]},
             },
         }
-        spec["restartPolicy"] = "Never"
+        spec |= {"restartPolicy": "Never", "nodeName": node}
         pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "writer"}, "spec": spec}
         self.box.run("kubectl", "create", "-f", "-", stdin=json.dumps(pod).encode())
         self.retry("kubectl logs writer | grep ^locked")
@@ -121,7 +128,7 @@ class Release:
 
     def stored(self, backup: str = "") -> set[str]:
         """Return the application's keys in the cluster, or in a backup."""
-        place = "" if backup else "kubectl exec shop-0 --"
+        place = "" if backup else "kubectl exec service/shop --"
         return set(json.loads(self.run(f"{place} unisono admin show {backup} writes")))
 
     @contextmanager
@@ -158,6 +165,7 @@ def namespace(box: Sandbox, name: str) -> Iterator[Release]:
         log = box.run("bash", "-c", describe, check=False).stdout
         (box.logs / f"namespace-{name}.log").write_bytes(log)
         release.run(
+            "kubectl taint nodes --all node.kubernetes.io/out-of-service- || true",
             "kubectl uncordon --selector=kubernetes.io/hostname",
             f"kubectl delete namespace {name} --wait=false",
         )

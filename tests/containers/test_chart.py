@@ -7,6 +7,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import nullcontext
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
@@ -92,10 +93,43 @@ def test_optional_resources_follow_the_values() -> None:
         ["shop-client-app", "shop-client-billing"]
     ]
     (member,) = specs["StatefulSet"]["template"]["spec"]["containers"]
-    variables = {each["name"]: each["value"] for each in member["env"]}
+    variables = {each["name"]: each.get("value") or each["valueFrom"] for each in member["env"]}
+    assert variables.pop("UNISONO_MACHINE") == {"fieldRef": {"fieldPath": "spec.nodeName"}}
     options = parse([], variables)
     assert all(getattr(options, x.removeprefix("UNISONO_MEMBER_").lower()) for x in variables)
     assert options.peers == [f"shop-{each}.shop:7000" for each in range(5)]
+
+
+def render_members(values: str) -> tuple[dict[str, Any], list[str]]:
+    """Return the StatefulSet, and what the check is told about it."""
+    resources = render(values)
+    (members,) = (each for each in resources if each["kind"] == "StatefulSet")
+    containers = (pod["containers"][0] for each in resources for pod in find_pods(each))
+    return members, next(each["args"] for each in containers if each["name"] == "check")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("values", "limits"),
+    [("replicas=1", [1]), ("", [1]), ("replicas=5", [2]), ("spread=ScheduleAnyway", [])],
+)
+def test_limit_for_a_node_does_not_depend_on_the_others(values: str, limits: list[int]) -> None:
+    members, (per_node, _) = render_members(values)
+    rules = members["spec"]["template"]["spec"]["topologySpreadConstraints"]
+    hard = [each for each in rules if each["whenUnsatisfiable"] == "DoNotSchedule"]
+    assert [each["maxSkew"] for each in hard] == limits
+    assert all(each["minDomains"] > 100_000 for each in hard)
+    assert [int(per_node)] == (limits or [3])
+
+
+@pytest.mark.long
+def test_digest_changes_only_with_the_pod_template() -> None:
+    digests = []
+    for values in ("", "clients.web={--admin},backup.schedule=@daily", "replicas=5", "env.A=b"):
+        members, (_, digest) = render_members(values)
+        assert members["metadata"]["annotations"]["unisono/template"] == digest
+        digests.append(digest)
+    assert digests[0] == digests[1] and len({*digests}) == 3
 
 
 @pytest.mark.long
@@ -218,6 +252,37 @@ def test_pod_is_starting_while_it_may_get_a_vote(
 )
 def test_restart_keeps_the_majority(pods: str, wanted: int, is_safe: bool) -> None:
     assert bool(load("check").explain_restart("shop", wanted, states(pods))) != is_safe
+
+
+@in_one_test(
+    ("nodes", "per_node", "recorded", "reason"),
+    [
+        ("-bc", 1, "same", ""),
+        ("-bc", 1, "other", "not ready: shop-0"),
+        ("-bc", 1, None, "not ready: shop-0"),
+        ("abc", 1, None, ""),
+        ("abcab", 1, "other", ""),
+        ("aabbc", 1, "other", "only 1 of shop-0, shop-1 could return to a"),
+        ("aaa", 3, "other", ""),
+    ],
+)
+def test_check_blocks_only_restarts_that_do_harm(
+    nodes: str, per_node: int, recorded: str | None, reason: str
+) -> None:
+    """Three members are wanted, and those beyond have no vote. A "-" has no node."""
+    check = load("check")
+    status = {"containerStatuses": [{"state": {"running": {}}, "started": True, "ready": True}]}
+    specs = ({} if node == "-" else {"nodeName": node} for node in nodes)
+    pods = [
+        {"metadata": {"name": f"shop-{ordinal}"}, "spec": spec, "status": status}
+        for ordinal, spec in enumerate(specs)
+    ]
+    sets = [{"metadata": {"annotations": {"unisono/template": recorded}} if recorded else {}}]
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(check, "call_api", lambda x: {"items": pods if "pods" in x else sets})
+        patch.setattr(check, "read_voters", lambda *_: {0, 1, 2})
+        with pytest.raises(SystemExit, match=reason) if reason else nullcontext():
+            check.main("shop", 3, per_node, "same")
 
 
 @pytest.mark.parametrize(

@@ -2,21 +2,25 @@
 
 import json
 import os
-import re
+from base64 import b64decode
+from collections import Counter
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from dataclasses import asdict
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 import pytest
 
 from tests.containers.release import IMAGES, MEMBERS, Impact, Release, namespace, procedure
 from tests.rigs.containers.docker import IMAGE
-from tests.rigs.containers.kubernetes import NODES, kubernetes
+from tests.rigs.containers.kubernetes import NODES, added_node, dead_node, kubernetes
 from tests.rigs.containers.marks import MARKS
 from tests.rigs.containers.sandbox import Sandbox
 from tests.rigs.debian import ROOT
+from tests.upgrade.releases import PINNED
 
 pytestmark = MARKS
+CHART: Final = "packaging/helm/unisono"
 Report: TypeAlias = Callable[[str, Impact], None]
 
 
@@ -25,13 +29,17 @@ def install_quickly() -> str:
     return f"{procedure('Kubernetes')[0]} --set dnsCacheSeconds=0"
 
 
+def name_images(box: Sandbox, node: str) -> None:
+    ctr = "ctr", "--address", f"/run/{node}.sock", "--namespace", "k8s.io"
+    box.run(*ctr, "images", "tag", f"docker.io/library/{IMAGE}", *IMAGES)
+
+
 @pytest.fixture(scope="module")
 def box() -> Iterator[Sandbox]:
     with kubernetes() as box:
         (box.directory / "packaging").symlink_to(ROOT / "packaging")
         for node in NODES:
-            ctr = "ctr", "--address", f"/run/{node}.sock", "--namespace", "k8s.io"
-            box.run(*ctr, "images", "tag", f"docker.io/library/{IMAGE}", *IMAGES)
+            name_images(box, node)
         yield box
 
 
@@ -75,6 +83,125 @@ def test_drain_keeps_writes_and_locks(shop: Release, report: Report) -> None:
     assert not impact.locks_lost
 
 
+def restart_in_place(shop: Release, member: str) -> None:
+    """Delete a member's pod, and check that it returns to its node."""
+    node = shop.nodes()[member]
+    shop.run(f"kubectl delete pod {member}")
+    shop.retry(f"kubectl wait --for=condition=Ready pod/{member}")
+    assert shop.nodes()[member] == node
+
+
+@pytest.mark.parametrize("replicas", [3, 5])
+def test_lost_node_is_replaced(box: Sandbox, replicas: int, report: Report) -> None:
+    """The node has `shop-0` and its volume. Before it is replaced, another member restarts."""
+    with namespace(box, f"lost-node-{replicas}") as shop:
+        shop.run(f"{install_quickly()} --set replicas={replicas},storage.class=local")
+        nodes = shop.nodes()
+        counts, dead = Counter(nodes.values()), nodes["shop-0"]
+        assert max(counts.values()) == replicas // 2
+        lost = [member for member, node in nodes.items() if node == dead]
+        crowded = max(counts.keys() - {dead}, key=counts.__getitem__)
+        shop.start_application(crowded)
+        with dead_node(box, dead), ExitStack() as stack, shop.observe() as impact:
+            shop.retry("kubectl wait --for=condition=Ready=false pod/shop-0")
+            assert "absent" in shop.run(*procedure("Lose a node"))
+            assert "absent" in shop.run(procedure("Kubernetes")[1] + " || true")
+            shop.run(
+                f"helm upgrade shop {CHART} --reuse-values --set 'clients.billing={{--admin}}'"
+            )
+            shop.run("kubectl get secret shop-client-billing -o yaml | grep credentials.pem:")
+            read_secret = "kubectl get secret shop-client-app -o jsonpath={.data}"
+            earlier = shop.run(read_secret)
+            job = shop.run(*procedure("Renew credentials")).split()[0]
+            shop.run(f"kubectl wait {job} --for=condition=Complete --timeout=5m")
+            assert shop.run(read_secret) != earlier
+            if replicas == 3:
+                assert "not ready: shop-0" in shop.fail(*procedure("Upgrade"))
+
+            shop.run(procedure("Lose a node", 1)[0].replace("node1", dead))
+            shop.retry(f"! kubectl get pods -l {MEMBERS} -o wide | grep {dead}")
+            restart_in_place(shop, next(x for x, node in nodes.items() if node == crowded))
+
+            name_images(box, stack.enter_context(added_node(box)))
+            delete, wait = procedure("Lose a node", 2)
+            shop.run(delete + "".join(f" pvc/data-{each} pod/{each}" for each in lost[1:]), wait)
+            shop.wait_for_voters(replicas)
+            assert max(Counter(shop.nodes().values()).values()) == replicas // 2
+        report("lost node", impact)
+
+
+def test_members_keep_their_nodes_from_the_previous_release(box: Sandbox) -> None:
+    """They return after an upgrade, after growth and beside a cordoned node. The key stays."""
+    with namespace(box, "previous") as shop:
+        shop.run(f"git -C {ROOT} archive --prefix=previous/ {PINNED} packaging | tar x")
+        install = install_quickly().replace(CHART, f"previous/{CHART}")
+        shop.run(f"{install} --set storage.class=local")
+        shop.start_application()
+        read_key = "kubectl get secret shop-key -o jsonpath={.data.key}"
+        key, nodes = shop.run(read_key), shop.nodes()
+        with shop.observe():
+            shop.run(*procedure("Upgrade"))
+            shop.run(procedure("Grow and shrink")[0].replace("replicas=3", "replicas=5"))
+            shop.wait_for_voters(5)
+            assert shop.run(read_key) == key and nodes.items() < shop.nodes().items()
+            (emptiest, _), (crowded, count) = Counter(shop.nodes().values()).most_common()[::-2]
+            assert count == 2
+            drain = f"kubectl drain --pod-selector={MEMBERS} --delete-emptydir-data"
+            shop.run(f"{drain} {emptiest}")
+            restart_in_place(shop, next(x for x, node in nodes.items() if node == crowded))
+
+
+def test_shared_node_is_reported_and_relieved(box: Sandbox) -> None:
+    def diagnose() -> str:
+        return shop.run("kubectl exec service/shop -- unisono doctor || true")
+
+    with namespace(box, "shared-node") as shop:
+        shop.run("kubectl cordon node2 node3")
+        shop.run(f"{install_quickly()} --set spread=ScheduleAnyway,storage.class=local")
+        assert "3 of 3 voters run on node1" in diagnose()
+        shop.run("kubectl uncordon node2 node3")
+        spread = f"helm upgrade shop {CHART} --reuse-values --set spread=DoNotSchedule --wait"
+        assert "could return to node1" in shop.fail(spread)
+        for member in ("shop-0", "shop-1"):
+            shop.run(*(each.replace("shop-0", member) for each in procedure("Move a member")))
+            shop.wait_for_voters(3)
+        shop.run(spread)
+        assert sorted(shop.nodes().values()) == [*NODES]
+        assert "No problems found" in diagnose()
+
+
+def test_dependency_runs_under_a_quota_and_prints_no_key(box: Sandbox) -> None:
+    """The parent has a Service with the release's name. This rig does not enforce the policy."""
+    limit = {"resources": {"limits": {"cpu": "2"}}}
+    values = {
+        "image": IMAGES[0],
+        "dnsCacheSeconds": 0,
+        "backup": {"schedule": "@yearly"},
+        "networkPolicy": {"enabled": True},
+        "jobs": limit,
+        **limit,
+    }
+    (box.directory / "web.json").write_text(json.dumps({"unisono": values}))
+    with namespace(box, "dependency") as web:
+        web.run(
+            "kubectl create quota cpu --hard=limits.cpu=100",
+            f"helm create web; cp -rL {CHART} web/charts",
+            "helm install web web -f web.json --set replicaCount=0 --wait",
+            "kubectl get service/web networkpolicy/web-unisono",
+            "kubectl exec service/web-unisono -- unisono status",
+            "kubectl get secret web-unisono-client-app -o yaml | grep credentials.pem:",
+            "kubectl create job backup --from=cronjob/web-unisono-backup",
+            "kubectl wait job/backup --for=condition=Complete --timeout=5m",
+            "kubectl exec deploy/web-unisono-backups -- cat latest > web.backup",
+            "unisono admin verify web.backup",
+        )
+        key = web.run("kubectl get secret web-unisono-key -o jsonpath={.data.key}")
+        printed = web.run(
+            "helm get all web", "helm upgrade web web --reuse-values --dry-run=server"
+        )
+        assert key not in printed and b64decode(key).decode().strip() not in printed
+
+
 def test_scheduled_backup_is_restored_into_an_empty_namespace(box: Sandbox) -> None:
     schedule, fetch = procedure("Schedule backups")
     with namespace(box, "original") as shop:
@@ -116,9 +243,7 @@ def test_scheduled_backup_is_restored_into_an_empty_namespace(box: Sandbox) -> N
 
         # The same goes for a survivor without a majority.
         shop.lose_volumes(0, 2)
-        swap = {"shop-0": "shop-1", "shop-1": "shop-0"}
-        for command in procedure("Recover from two lost volumes"):
-            shop.run(re.sub("shop-[01]", lambda name: swap[name[0]], command))
+        shop.run(*procedure("Recover from two lost volumes"))
         shop.wait_for_voters(3)
         assert shop.stored() == saved
         shop.start_application()
@@ -128,9 +253,9 @@ def test_two_lost_volumes_are_recovered_once(shop: Release) -> None:
     original = shop.status()["cluster"]
     earlier = shop.confirmed()
     shop.wait_for_writes()
-    shop.lose_volumes(1, 2)
+    shop.lose_volumes(0, 2)
     shop.retry("kubectl exec shop-2 -- unisono admin ready --live")
-    assert "no majority" in shop.fail("kubectl exec shop-0 -- unisono admin status")
+    assert "no majority" in shop.fail("kubectl exec shop-1 -- unisono admin status")
 
     backup, request, restart = procedure("Recover from two lost volumes")
     shop.run(backup, request, restart)

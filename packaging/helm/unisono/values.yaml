@@ -77,8 +77,8 @@ monitoring: {serviceMonitor: false, alerts: false, labels: {}}
 
 # A new pod serves clients at once, but counts as ready only when DNS caches must have its address.
 dnsCacheSeconds: 30
-# A member stays pending rather than share a node while another has fewer, even one that is
-# cordoned or tainted. With fewer usable nodes than members, choose ScheduleAnyway.
+# Members prefer separate nodes, and stay pending rather than give one node a majority. That needs
+# three nodes. ScheduleAnyway lifts the limit; `unisono doctor` then warns of such a node.
 spread: DoNotSchedule
 nodeSelector: {}
 tolerations: []

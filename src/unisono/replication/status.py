@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Literal, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 from unisono._base.levels import clean_release
 from unisono.replication.protocol.pair import BOTH_WROTE
@@ -13,6 +14,7 @@ if TYPE_CHECKING:
     from unisono.replication.protocol.configuration import Configuration
     from unisono.replication.protocol.replica import ReplicaCore
 
+_UNPRINTABLE: Final = re.compile(rb"[^ -~]")
 Role: TypeAlias = Literal["voter", "spare", "removed"]
 Presence: TypeAlias = Literal["present", "lagging", "absent", "unknown"]
 
@@ -49,6 +51,8 @@ class StoreMember:
     """The lowest and the highest format level that it supports, or None if it is not running."""
     lag: int | None = field(default=None, compare=False)
     """How many committed log entries it has not confirmed as stored, or None if that is unknown."""
+    machine: str = ""
+    """Its `UNISONO_MACHINE`, or an empty string if it has none or is not running."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -193,6 +197,8 @@ def _list_members(
     running[core.state.member] = core.settings.name, core.settings.is_durable
     versions = {each.member: (each.release, each.levels) for each in core.peers.values()}
     versions[core.state.member] = core.settings.release, core.settings.levels
+    machines = {each.member: each.reserved for each in core.peers.values()}
+    machines[core.state.member] = core.settings.machine
     present = _find_present(core) - find_slow_disks(core, expected_index)
     lags = _measure_lags(core, expected_index) if expected_index else {}
     voters = {} if configuration is None else dict(configuration.voters)
@@ -216,6 +222,7 @@ def _list_members(
             clean_release(release),
             bounds,
             lags.get(member),
+            _UNPRINTABLE.sub(b"?", machines.get(member, b"")).decode(),
         )
 
     members = map(describe, voters.keys() | running.keys())

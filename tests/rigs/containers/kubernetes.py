@@ -17,6 +17,13 @@ VOLUMES: Final = 64
 """A volume is not reused after its claim has been deleted."""
 LOCAL_VOLUMES: Final = 16
 """For each node."""
+LOCAL_CLASS: Final = {
+    "apiVersion": "storage.k8s.io/v1",
+    "kind": "StorageClass",
+    "metadata": {"name": "local"},
+    "provisioner": "kubernetes.io/no-provisioner",
+    "volumeBindingMode": "WaitForFirstConsumer",
+}
 COREFILE: Final = """
 cluster.local {
     kubernetes {
@@ -65,6 +72,7 @@ def kubernetes() -> Iterator[Sandbox]:
     """
     images = image_archive()
     with sandbox("kubernetes") as box:
+        (box.directory / "images.tar").symlink_to(images)
         box.run("ip", "link", "add", "control", "up", "type", "bridge")
         for address in (CONTROL_PLANE, API_SERVICE):
             box.run("ip", "address", "add", address, "dev", "control")
@@ -74,6 +82,8 @@ def kubernetes() -> Iterator[Sandbox]:
         box.wait_for("kubectl", "get", "--raw", "/readyz")
         _start_controllers(box)
         _create_volumes(box)
+        for name in NODES:
+            _create_volumes(box, name)
         box.wait_for("kubectl", "get", "serviceaccount", "default")
         box.wait_for("kubectl", "wait", "--for=condition=Ready", "node", *NODES)
         yield box
@@ -88,6 +98,21 @@ def dead_node(box: Sandbox, name: str) -> Iterator[None]:
     finally:
         box.run("kill", "-CONT", (box.directory / name / "kubelet.pid").read_text().strip())
         box.wait_for("kubectl", "wait", "--for=condition=Ready", "node", name)
+
+
+@contextmanager
+def added_node(box: Sandbox) -> Iterator[str]:
+    """Provide the name of a further node, which is removed with its pods after the block."""
+    number = len([*box.directory.glob("node*/cni")]) + 1
+    name = f"node{number}"
+    _start_node(box, number, name, box.directory / "images.tar")
+    _create_volumes(box, name)
+    box.wait_for("kubectl", "wait", "--for=condition=Ready", "node", name)
+    try:
+        yield name
+    finally:
+        box.run("sh", "-ec", f'{CUT_POWER} kill -KILL "$(cat "$1/kubelet.pid")"', "sh", name)
+        box.run("kubectl", "delete", "node", name)
 
 
 def _start_api_server(box: Sandbox) -> None:
@@ -192,26 +217,20 @@ def _start_node(box: Sandbox, number: int, name: str, images: Path) -> None:
     box.serve(name, *shell, name, home, address, images)
 
 
-def _create_volumes(box: Sandbox) -> None:
-    local = {
-        "apiVersion": "storage.k8s.io/v1",
-        "kind": "StorageClass",
-        "metadata": {"name": "local"},
-        "provisioner": "kubernetes.io/no-provisioner",
-        "volumeBindingMode": "WaitForFirstConsumer",
-    }
-    kinds = [("", NODES)] * VOLUMES + [("local", (node,)) for node in NODES] * LOCAL_VOLUMES
-    items = [local]
-    for number, (storage_class, nodes) in enumerate(kinds):
-        path = box.directory / "volumes" / f"volume{number}"
+def _create_volumes(box: Sandbox, node: str = "") -> None:
+    """Create the local volumes of a node, or else those that any node can mount."""
+    place = {"operator": "In", "values": [node]} if node else {"operator": "Exists"}
+    term = {"matchExpressions": [{"key": "kubernetes.io/hostname", **place}]}
+    items = [] if node else [LOCAL_CLASS]
+    for number in range(LOCAL_VOLUMES if node else VOLUMES):
+        path = box.directory / "volumes" / f"{node}volume{number}"
         (path / "lost+found").mkdir(0o700, parents=True)  # as on a new ext4 file system
-        term = {"key": "kubernetes.io/hostname", "operator": "In", "values": nodes}
         spec = {
             "accessModes": ["ReadWriteOnce"],
             "capacity": {"storage": "100Gi"},
             "local": {"path": str(path)},
-            "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [term]}]}},
-            "storageClassName": storage_class,
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}},
+            "storageClassName": "local" if node else "",
         }
         kind = {"apiVersion": "v1", "kind": "PersistentVolume"}
         items.append({**kind, "metadata": {"name": path.name}, "spec": spec})

@@ -1,4 +1,8 @@
-"""Refuse an upgrade or a rollback that would cost the majority: check.py RELEASE REPLICAS."""
+"""Refuse an upgrade or a rollback that would cost the majority, or strand a member.
+
+Usage: check.py RELEASE REPLICAS PER_NODE TEMPLATE, where PER_NODE is the most members that a node
+may have, and TEMPLATE is the digest of their pod template.
+"""
 
 import re
 import sys
@@ -20,7 +24,7 @@ def explain_shrink(release: str, wanted: int, pods: Mapping[int, State], voters:
     if not voters and any(each >= wanted for each in pods):
         return "no member with a majority answers, so the voters are unknown"
     if surplus := sorted((each for each in voters if each >= wanted), reverse=True):
-        command = f"kubectl exec {release}-0 -- unisono admin remove-member"
+        command = f"kubectl exec service/{release} -- unisono admin remove-member"
         steps = "".join(f"\n  {command} {release}-{each}.{release}:7000" for each in surplus)
         return f"it would stop members that still vote. Remove them first:{steps}"
     if starting := [each for each, state in pods.items() if each >= wanted and state == "starting"]:
@@ -38,6 +42,21 @@ def explain_restart(release: str, wanted: int, pods: Mapping[int, State]) -> str
     down = [f"{release}-{each}" for each in range(first) if pods.get(each) != "ready"]
     if down and wanted - len(down) - 1 <= wanted // 2:
         return f"it may restart {release}-{first} while these are not ready: {', '.join(down)}"
+    return ""
+
+
+def explain_crowding(release: str, wanted: int, per_node: int, nodes: Mapping[int, str]) -> str:
+    """Return why a member could not return to its node after a restart, or "" if all could.
+
+    A smaller cluster, or another `spread`, can lower the limit below what a node already has.
+    """
+    for node in sorted({*nodes.values()}):
+        names = [f"{release}-{each}" for each in range(wanted) if nodes.get(each) == node]
+        if len(names) > per_node:
+            return (
+                f"only {per_node} of {', '.join(names)} could return to {node}. "
+                "Move members to other nodes first, or set spread=ScheduleAnyway"
+            )
     return ""
 
 
@@ -66,17 +85,32 @@ def read_voters(release: str, pods: Mapping[int, State]) -> set[int]:
     return voters
 
 
-def main(release: str, wanted: int) -> None:
+def read_template(release: str) -> str | None:
+    """Return the digest of the pod template that is in use, or None if none is recorded."""
+    found = call_api(f"statefulsets?fieldSelector=metadata.name={release}")
+    annotations = (each["metadata"].get("annotations", {}) for each in found["items"])
+    return next(annotations, {}).get("unisono/template")
+
+
+def main(release: str, wanted: int, per_node: int = 1, template: str = "") -> None:
     """Exit with the reason if the change is unsafe."""
+    # The template lists the peers, so with the same one, no pod is added, stopped or restarted.
+    if read_template(release) == template:
+        return
     selector = f"app.kubernetes.io/instance={release},app.kubernetes.io/component=member"
-    pods = {
-        int(pod["metadata"]["name"].rpartition("-")[2]): read_state(pod)
+    found = {
+        int(pod["metadata"]["name"].rpartition("-")[2]): pod
         for pod in call_api(f"pods?labelSelector={selector}")["items"]
     }
-    problem = explain_shrink(release, wanted, pods, read_voters(release, pods))
-    if problem := problem or explain_restart(release, wanted, pods):
+    pods = {ordinal: read_state(pod) for ordinal, pod in found.items()}
+    nodes = {each: node for each, pod in found.items() if (node := pod["spec"].get("nodeName"))}
+    if problem := (
+        explain_crowding(release, wanted, per_node, nodes)
+        or explain_shrink(release, wanted, pods, read_voters(release, pods))
+        or explain_restart(release, wanted, pods)
+    ):
         sys.exit(f"Refusing this change, because {problem}\n{ADVICE}")
 
 
 if __name__ == "__main__":
-    main(sys.argv[1], int(sys.argv[2]))
+    main(sys.argv[1], int(sys.argv[2]), int(sys.argv[3]), sys.argv[4])

@@ -24,7 +24,8 @@ def call_api(resource: str, body: object = None, *, method: str = "PATCH") -> An
     host, port = os.environ["KUBERNETES_SERVICE_HOST"], os.environ["KUBERNETES_SERVICE_PORT"]
     server = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     namespace, token = ((ACCOUNT / name).read_text() for name in ("namespace", "token"))
-    request = Request(f"https://{server}/api/v1/namespaces/{namespace}/{resource}")
+    group = "apis/apps/v1" if resource.startswith("statefulsets") else "api/v1"
+    request = Request(f"https://{server}/{group}/namespaces/{namespace}/{resource}")
     request.add_header("Authorization", f"Bearer {token}")
     if body is not None:
         request.method, request.data = method, json.dumps(body).encode()

@@ -98,6 +98,16 @@ tls://{{ include "unisono.name" . }}.{{ .Release.Namespace }}.svc:7001
 {{- end }}
 {{- end }}
 
+{{/* The most members that one node may have: a minority, unless the user has opted out. */}}
+{{- define "unisono.membersPerNode" -}}
+{{ eq .Values.spread "DoNotSchedule" | ternary (max 1 (div .Values.replicas 2)) .Values.replicas }}
+{{- end }}
+
+{{/* This changes exactly when the members must restart. */}}
+{{- define "unisono.memberDigest" -}}
+{{ include "unisono.member" . | fromYaml | toJson | sha256sum }}
+{{- end }}
+
 {{/* The clients as JSON, without those that have been set to null. */}}
 {{- define "unisono.clients" -}}
 {{- $clients := dict }}

@@ -20,6 +20,7 @@ kind: Role
 metadata: {{- include "unisono.metadata" (list $ $name "check" $needed) | nindent 2 }}
 rules:
   - {apiGroups: [""], resources: [pods], verbs: [list]}
+  - {apiGroups: [apps], resources: [statefulsets], verbs: [list]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -47,6 +48,7 @@ spec:
           {{- include "unisono.container" . | nindent 10 }}
           {{- include "unisono.smallResources" . | nindent 10 }}
           command: [python3, /scripts/check.py, {{ $cluster | quote }}, {{ .Values.replicas | quote }}]
+          args: [{{ include "unisono.membersPerNode" . | quote }}, {{ include "unisono.memberDigest" . | quote }}]
           volumeMounts:
             - {name: scripts, mountPath: /scripts}
       volumes:

@@ -28,6 +28,7 @@ spec:
 apiVersion: apps/v1
 kind: StatefulSet
 {{- $annotations := dict "unisono/replicas" (toString .Values.replicas) "unisono/chart" .Chart.Name }}
+{{- $_ := set $annotations "unisono/template" (include "unisono.memberDigest" .) }}
 metadata: {{- include "unisono.metadata" (list $ $name "member" $annotations) | nindent 2 }}
 spec:
   serviceName: {{ $name }}
@@ -36,17 +37,38 @@ spec:
   podManagementPolicy: Parallel
   selector:
     matchLabels: {{- $labels | nindent 6 }}
-  template:
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec: {{- include "unisono.claim" .Values.storage | nindent 8 }}
+  template: {{- include "unisono.member" . }}
+
+{{- define "unisono.member" }}
+{{- $name := include "unisono.name" . }}
+{{- $labels := include "unisono.labels" (list . "member") }}
     metadata: {{- include "unisono.podMetadata" (list . "member") | nindent 6 }}
     spec:
       {{- include "unisono.pod" . | nindent 6 }}
       automountServiceAccountToken: false
+      # A preferred spread would have no effect on nodes that lack a zone.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {{- $labels | nindent 20 }}
       topologySpreadConstraints:
+        {{- if eq .Values.spread "DoNotSchedule" }}
+        # With fewer nodes than `minDomains`, the skew is a plain limit for each node. Otherwise it
+        # is relative to the emptiest node, and a dead one would keep a member from its own volume.
         - topologyKey: kubernetes.io/hostname
-          maxSkew: 1
-          whenUnsatisfiable: {{ .Values.spread }}
+          maxSkew: {{ include "unisono.membersPerNode" . }}
+          minDomains: 1000000
+          whenUnsatisfiable: DoNotSchedule
           labelSelector:
             matchLabels: {{- $labels | nindent 14 }}
+        {{- end }}
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
@@ -63,6 +85,7 @@ spec:
             - {name: UNISONO_MEMBER_DATA_DIR, value: /data/member}
             - {name: UNISONO_MEMBER_SERVE, value: "0.0.0.0:7001"}
             - {name: UNISONO_MEMBER_PROBE, value: "0.0.0.0:7002"}
+            - {name: UNISONO_MACHINE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             {{- range $variable, $value := .Values.env }}
             - {name: {{ $variable }}, value: {{ $value | quote }} }
             {{- end }}
@@ -99,6 +122,4 @@ spec:
         - {{ include "unisono.keyVolume" . }}
         - {{ include "unisono.scriptsVolume" . }}
         - {name: tmp, emptyDir: {medium: Memory}}
-  volumeClaimTemplates:
-    - metadata: {name: data}
-      spec: {{- include "unisono.claim" .Values.storage | nindent 8 }}
+{{- end }}

@@ -60,6 +60,7 @@ class Cause(StrEnum):
     UNSAFE_UNIT = "unsafe_unit"
     VOTER_ABSENT = "voter_absent"
     VOTER_LAGGING = "voter_lagging"
+    SHARED_MACHINE = "shared_machine"
     MEMBER_REFUSED = "member_refused"
     WAITING = "waiting"
     QUOTA = "quota"

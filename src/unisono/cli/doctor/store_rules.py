@@ -1,5 +1,6 @@
 """The problems that a member's status reveals. `status` and `view` show them too."""
 
+from collections import Counter
 from collections.abc import Collection, Iterator
 from typing import Final, NamedTuple
 
@@ -141,6 +142,12 @@ def find_risks(store: Overview) -> Iterator[Finding]:
             text = f"{what} on {store.name} take {latency.median_seconds:.1f} s"
             yield Finding(text, remedy, cause)
             break  # it explains the later ones
+    machines = Counter(each.machine for each in store.members if each.role == "voter")
+    for machine, count in machines.items():
+        if machine and count > max(machines.total() // 2, 1):
+            text = f"{count} of {machines.total()} voters run on {machine}"
+            remedy = "Move members to other machines, or the store stops when that one fails"
+            yield Finding(text, remedy, Cause.SHARED_MACHINE)
     for reason in store.mismatches:
         remedy = "Stop that process, or give it the cluster's release and the right data directory"
         yield Finding(f"A running member is left out: {reason}", remedy, Cause.MEMBER_REFUSED)

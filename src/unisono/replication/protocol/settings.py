@@ -76,6 +76,8 @@ class ReplicaSettings:
     levels: Levels = _DEFAULT_LEVELS
     """The format levels of the state machine. One that has its own versioning keeps the default."""
     release: str = VERSION
+    machine: bytes = b""
+    """The name of the machine that the replica may share with others, or empty if it is unknown."""
 
 
 class PeerTimer:

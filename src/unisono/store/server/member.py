@@ -10,6 +10,7 @@ read: `LeaseExpiry` and `KeyExpiry` turn deadlines into entries of the log. Like
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from dataclasses import replace
@@ -60,6 +61,8 @@ STALL_WARNING_SECONDS: Final = 5.0
 LEASE_SECONDS: Final = 10.0
 _SESSION_SHARE: Final = 0.8
 """The part of its `lease` for which a client asks, so that its work moves within the whole."""
+MACHINE_BYTES_MAX: Final = 253
+"""The longest name of a host or a Kubernetes node."""
 _HOLDER_SHARE: Final = 0.7
 """The part for which it keeps its locks without a renewal."""
 _HASH_BYTES: Final = 16
@@ -195,8 +198,9 @@ class Member:
 
     def _create_driver(self, store: Store) -> ReplicaDriver:
         name, voters = self.settings.name, self.settings.voters
+        machine = os.environb.get(b"UNISONO_MACHINE", b"")[:MACHINE_BYTES_MAX]
         driver = ReplicaDriver(
-            ReplicaSettings(name, voters, is_durable=True, levels=LEVELS),
+            ReplicaSettings(name, voters, is_durable=True, levels=LEVELS, machine=machine),
             self,
             store=store,
             watch=self._on_event,
