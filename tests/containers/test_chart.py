@@ -261,6 +261,8 @@ def test_restart_keeps_the_majority(pods: str, wanted: int, is_safe: bool) -> No
         ("-bc", 1, "other", "not ready: shop-0"),
         ("-bc", 1, None, "not ready: shop-0"),
         ("abc", 1, None, ""),
+        ("?bc", 1, "other", "not ready: shop-0"),
+        ("!bc", 1, "other", "not ready: shop-0"),
         ("abcab", 1, "other", ""),
         ("aabbc", 1, "other", "only 1 of shop-0, shop-1 could return to a"),
         ("aaa", 3, "other", ""),
@@ -269,7 +271,10 @@ def test_restart_keeps_the_majority(pods: str, wanted: int, is_safe: bool) -> No
 def test_check_blocks_only_restarts_that_do_harm(
     nodes: str, per_node: int, recorded: str | None, reason: str
 ) -> None:
-    """Three members are wanted, and those beyond have no vote. A "-" has no node."""
+    """Three members are wanted, and those beyond have no vote. A "-" has no node.
+
+    "?" is a dead node that only the members have noticed, and "!" one that only Kubernetes has.
+    """
     check = load("check")
     status = {"containerStatuses": [{"state": {"running": {}}, "started": True, "ready": True}]}
     specs = ({} if node == "-" else {"nodeName": node} for node in nodes)
@@ -277,10 +282,13 @@ def test_check_blocks_only_restarts_that_do_harm(
         {"metadata": {"name": f"shop-{ordinal}"}, "spec": spec, "status": status}
         for ordinal, spec in enumerate(specs)
     ]
+    if nodes[0] == "!":
+        pods[0]["status"] = {**status, "conditions": [{"type": "Ready", "status": "False"}]}
+    metrics = {f'voter_present{{member="shop-{x}.shop:7000"}}': nodes[x] != "?" for x in range(3)}
     sets = [{"metadata": {"annotations": {"unisono/template": recorded}} if recorded else {}}]
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(check, "call_api", lambda x: {"items": pods if "pods" in x else sets})
-        patch.setattr(check, "read_voters", lambda *_: {0, 1, 2})
+        patch.setattr(check, "read_metrics", lambda _: {"ready": 1, **metrics})
         with pytest.raises(SystemExit, match=reason) if reason else nullcontext():
             check.main("shop", 3, per_node, "same")
 

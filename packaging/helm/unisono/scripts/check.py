@@ -72,16 +72,19 @@ def read_state(pod: Mapping[str, Any]) -> State:
         return "down"
     if not container.get("started"):
         return "starting"
-    return "ready" if container["ready"] else "down"
+    # On a dead node, nothing updates the container's status. Only the pod's condition changes.
+    conditions = {each["type"]: each["status"] for each in pod["status"].get("conditions", ())}
+    return "ready" if container["ready"] and conditions.get("Ready") != "False" else "down"
 
 
-def read_voters(release: str, pods: Mapping[int, State]) -> set[int]:
-    """Return the ordinals that any member with a majority knows as voters."""
-    voters = set()
+def read_voters(release: str, pods: Mapping[int, State]) -> dict[int, bool]:
+    """Return the ordinals that members with a majority know as voters, and if each is present."""
+    voters: dict[int, bool] = {}
     for ordinal in pods:
         if (metrics := read_metrics(f"{release}-{ordinal}.{release}")).get("ready"):
-            found = (re.match(rf'voter_present{{member="{release}-(\d+)\.', x) for x in metrics)
-            voters |= {int(match[1]) for match in found if match}
+            for name, value in metrics.items():
+                if match := re.match(rf'voter_present{{member="{release}-(\d+)\.', name):
+                    voters[int(match[1])] = voters.get(int(match[1]), True) and bool(value)
     return voters
 
 
@@ -104,9 +107,12 @@ def main(release: str, wanted: int, per_node: int = 1, template: str = "") -> No
     }
     pods = {ordinal: read_state(pod) for ordinal, pod in found.items()}
     nodes = {each: node for each, pod in found.items() if (node := pod["spec"].get("nodeName"))}
+    voters = read_voters(release, pods)
+    # The members notice a dead node at once, whereas Kubernetes takes about a minute.
+    pods |= {each: "down" for each in pods if not voters.get(each, True)}
     if problem := (
         explain_crowding(release, wanted, per_node, nodes)
-        or explain_shrink(release, wanted, pods, read_voters(release, pods))
+        or explain_shrink(release, wanted, pods, voters.keys())
         or explain_restart(release, wanted, pods)
     ):
         sys.exit(f"Refusing this change, because {problem}\n{ADVICE}")
