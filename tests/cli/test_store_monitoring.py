@@ -63,6 +63,16 @@ def test_wrong_locations_are_errors(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.parametrize(
+    "words", ["status", "doctor", "admin members", "auth keyring list", "blackbox", "data get x"]
+)
+def test_malformed_url_is_bad_usage(words: str) -> None:
+    result = command(*words.split(), "--url=redis://a", "--json")
+    assert result.returncode == 2
+    assert "invalid URL" in json.loads(result.stdout)["error"]
+
+
+@pytest.mark.long
 def test_remote_tools_show_only_readable_names(tmp_path: Path) -> None:
     with run_store(tmp_path, 1) as store, store.connect() as client:
         client.open("secret-data", Dict).set("a", 1)

@@ -52,7 +52,7 @@ from unisono.engine.commands.local_config import state_directory
 from unisono.engine.wire import stream_protocol
 from unisono.fencing.paths import fenced_endpoint
 from unisono.store.client.url import MEMBER_RUN_DIR, MEMBER_STATE_DIR, SYSTEM_MEMBER_SOCKET
-from unisono.store.commands.client_command import add_location, find_url
+from unisono.store.commands.client_command import add_location, check_url, find_url
 
 _MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun",
                   "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")  # fmt: skip
@@ -428,6 +428,7 @@ def run(arguments: Sequence[str]) -> int:
     """Print or convert a dump and return the exit status."""
     command = parser()
     options = command.parse_args(arguments)
+    check_url("blackbox", options)
     if _names_member(options) and (options.file or options.daemon not in (None, MEMBER)):
         command.error("options such as --url cannot be combined with FILE or another --daemon")
     is_live = options.request and not (options.file and options.file.is_dir())

@@ -21,7 +21,7 @@ from unisono.engine.client.request import KeyringResponse, send_keyring_command
 from unisono.engine.wire.stream_protocol import Verb
 from unisono.store.client.member_options import DEFAULT_NAMESPACE
 from unisono.store.client.url import Url, member_socket
-from unisono.store.commands.client_command import add_location, find_url
+from unisono.store.commands.client_command import add_location, check_url, find_url
 from unisono.store.wire.addresses import UNIX
 
 if TYPE_CHECKING:
@@ -116,6 +116,7 @@ def parser() -> CommandParser:
 def run(arguments: Sequence[str]) -> int:
     """Run a keyring command and return the exit status."""
     options = parser().parse_args(arguments)
+    check_url("auth keyring", options)
     verb, url = Verb[options.verb.upper()], None
     try:
         argument = options.kid if options.file is None else _read_key(options.file)

@@ -27,6 +27,7 @@ from unisono.engine.client.aio import node as aio
 from unisono.engine.client.daemon_status import read_status
 from unisono.engine.metrics import UP
 from unisono.fencing.paths import fenced_endpoint
+from unisono.store.commands.client_command import check_url
 from unisono.store.metrics import (
     STORE_FAMILIES,
     STORE_UP,
@@ -74,6 +75,7 @@ def parser() -> CommandParser:
 def run(arguments: Sequence[str]) -> int:
     """Print or serve the metrics and return the exit status."""
     options = parser().parse_args(arguments)
+    check_url("metrics", options)
     try:
         import prometheus_client  # noqa: F401  this is the question: is it there?
     except ImportError:

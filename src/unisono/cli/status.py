@@ -37,6 +37,7 @@ from unisono.cli.health import (
 from unisono.cli.target import Reading, Target, add_target, report_absence
 from unisono.cli.watch.store_panel import HEALTHY, LABEL_WIDTH, format_panel, summarize_store
 from unisono.engine.client.sync.node import connect
+from unisono.store.commands.client_command import check_url
 
 if TYPE_CHECKING:
     from unisono.engine.status import Status
@@ -274,6 +275,7 @@ def _show(target: Target, options: argparse.Namespace) -> int:
 def run(arguments: Sequence[str]) -> int:
     """Print the status and return the exit status."""
     options = parser().parse_args(arguments)
+    check_url("status", options)
     try:
         target = Target(options)
         report_absence("status", target.url)

@@ -45,7 +45,13 @@ from unisono.replication.storage.backup_file import (
 )
 from unisono.replication.storage.records import storage_errors
 from unisono.store.client.url import DATA_DIR_VARIABLE
-from unisono.store.commands.client_command import add_location, find_outage, find_url, has_location
+from unisono.store.commands.client_command import (
+    add_location,
+    check_url,
+    find_outage,
+    find_url,
+    has_location,
+)
 from unisono.store.server.admin import offline
 from unisono.store.server.admin.json_values import to_json
 from unisono.store.server.admin.overview import MemoryQuota
@@ -120,6 +126,7 @@ class _Outcome(NamedTuple):
 def run(arguments: Sequence[str]) -> int:
     """Run a verb and return the exit status."""
     options = parser().parse_args(arguments)
+    check_url("admin", options)
     is_piping = options.verb == "backup" and is_pipe(options.file)
     try:
         _choose_path(options)

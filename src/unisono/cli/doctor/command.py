@@ -55,6 +55,7 @@ from unisono.cli.target import Reading, Target, add_target, report_absence
 from unisono.cli.watch.store_panel import format_panel, summarize_store
 from unisono.engine.commands.local_config import state_directory
 from unisono.fencing.paths import find_fenced_instances
+from unisono.store.commands.client_command import check_url
 from unisono.store.server.admin.overview import Overview
 
 if TYPE_CHECKING:
@@ -125,6 +126,7 @@ def parser() -> CommandParser:
 def run(arguments: Sequence[str]) -> int:
     """Print the findings and return the exit status."""
     options = parser().parse_args(arguments)
+    check_url("doctor", options)
     try:
         target = Target(options)
     except UnisonoError as error:

@@ -25,6 +25,7 @@ from unisono.cli.events import Event
 from unisono.cli.target import Target, add_target, report_absence
 from unisono.cli.watch.poll import now, poll
 from unisono.cli.watch.snapshot import History, Snapshot
+from unisono.store.commands.client_command import check_url
 
 TOKEN_BYTES: Final = 16
 POLL_INTERVAL_SECONDS: Final = 1.0
@@ -77,6 +78,7 @@ def parser() -> CommandParser:
 def run(arguments: Sequence[str]) -> int:
     """Serve the page until a signal arrives, and return the exit status."""
     options = parser().parse_args(arguments)
+    check_url("view", options)
     try:
         target = Target(options)
         listener = Listener(options.listen)

@@ -89,6 +89,16 @@ def find_url(options: argparse.Namespace) -> Url:
     return resolve_url(_read_url(options), {"namespace": options.namespace})
 
 
+def check_url(name: str, options: argparse.Namespace) -> None:
+    """Exit with the status for bad usage if the command `name` has got an invalid `--url`."""
+    try:
+        if getattr(options, "url", None):
+            find_url(options)
+    except UsageError as error:
+        report_error(name, printable(str(error)), as_json=getattr(options, "json", False))
+        raise SystemExit(EXIT_USAGE) from None
+
+
 def _read_url(options: argparse.Namespace) -> str | Path | None:
     if options.url and options.instance:
         raise UsageError("pass either --url or --instance, not both")
