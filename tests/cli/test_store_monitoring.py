@@ -64,7 +64,7 @@ def test_wrong_locations_are_errors(tmp_path: Path) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    "words", ["status", "doctor", "admin members", "auth keyring list", "blackbox", "data get x"]
+    "words", ["status", "doctor", "admin members", "auth keyring use", "blackbox", "data get x"]
 )
 def test_malformed_url_is_bad_usage(words: str) -> None:
     result = command(*words.split(), "--url=redis://a", "--json")
