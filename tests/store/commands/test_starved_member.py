@@ -54,28 +54,27 @@ def test_blocked_member_exits_at_the_deadline(
 def test_deadline_spares_the_wait_for_lock_holders(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    on_deadline, verdicts = service._Service._on_deadline, tmp_path / "verdicts"
+    """Each round sets the alarm. A pending one would kill a member that is paused for a moment."""
+    alarms = tmp_path / "alarms"
 
-    def record(self: service._Service) -> bool:
-        is_due = on_deadline(self)
-        with verdicts.open("a") as file:
-            file.write(f"{is_due} ")
-        return is_due
+    def record(seconds: int) -> None:
+        with alarms.open("a") as file:
+            file.write(f"{seconds} ")
 
     def lose_files(*_arguments: object, **_options: object) -> None:
         monkeypatch.setattr(server_member.Member, "error", FilesLost("gone"))
-        verdicts.touch()
+        alarms.touch()
         time.sleep(600)
 
-    monkeypatch.setattr(service._Service, "_on_deadline", record)
+    monkeypatch.setattr(stop_signals.signal, "alarm", record)
     monkeypatch.setattr(service, "announce", lose_files)
     monkeypatch.setattr(stop_signals, "GRACE_SECONDS", 0.02)
-    monkeypatch.setattr(stop_signals, "ALARM_SECONDS", 600)
     with running("-m", "unisono", "member", fork=True) as process:
-        wait_until(verdicts.exists)
+        wait_until(alarms.exists)
         process.terminate()
-        wait_until(lambda: verdicts.read_text().startswith("False False"))
+        wait_until(lambda: len(alarms.read_text().split()) > 2)
         process.kill()
+    assert alarms.read_text().startswith("0 0 0")
 
 
 @pytest.mark.long

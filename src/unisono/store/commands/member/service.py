@@ -145,18 +145,19 @@ class _Service:
             with suppress(RuntimeError):  # the loop has closed
                 loop.call_soon_threadsafe(stop)
 
-        signals.on_signal, signals.on_deadline = on_signal, self._on_deadline
+        signals.on_signal, signals.must_wait = on_signal, self._has_lost_files
+        signals.on_deadline = partial(
+            LOG.warning, "No time to finish stopping; the next start will replay the log"
+        )
         with self._running.handle_hangup(self._running.log.reopen):
             await asyncio.wait([task])
         if not task.cancelled():
             task.result()
 
-    def _on_deadline(self) -> bool:
+    def _has_lost_files(self) -> bool:
         # A successor would start empty, and grant the locks again; see `outlast_holders`.
-        if (member := self._server.member) and isinstance(member.error, FilesLost):
-            return False
-        LOG.warning("No time to finish stopping; the next start will replay the log")
-        return True
+        member = self._server.member
+        return member is not None and isinstance(member.error, FilesLost)
 
     async def _start(self, stack: AsyncExitStack) -> Server:
         """Start the server once there is a ring, and say what it is waiting for."""

@@ -27,8 +27,9 @@ class StopSignals:
     def __init__(self) -> None:
         self.on_signal: Callable[[], object] = lambda: os._exit(0)
         """Called in the thread to begin the stop. At first there is nothing to clean up."""
-        self.on_deadline: Callable[[], bool] = lambda: True
-        """Called in the thread when the time is up. Returning False grants the same time again."""
+        self.must_wait: Callable[[], bool] = lambda: False
+        """Called in the thread. There is no deadline while it returns True."""
+        self.on_deadline: Callable[[], object] = lambda: None
         self.was_received = False
         # Unlike one with the default action, a blocked signal also reaches a container's process 1.
         signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
@@ -44,8 +45,10 @@ class StopSignals:
         gc.disable()  # a collection of a large store would hold the GIL
         self.on_signal()
         while True:
-            signal.alarm(ALARM_SECONDS)
+            # A starved process would be too late to put the alarm off, and so would not wait.
+            signal.alarm(0 if self.must_wait() else ALARM_SECONDS)
             time.sleep(GRACE_SECONDS)
-            if self.on_deadline():
+            if not self.must_wait():
+                self.on_deadline()
                 time.sleep(LOG_SECONDS)
                 os._exit(0)
