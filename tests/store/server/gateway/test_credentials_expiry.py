@@ -277,6 +277,8 @@ async def test_real_certificates(
                 await real.visit(client)
         assert caplog.text.count("expire on") == 1
         assert [*gateway.member.catalog.expiries] == ["web"]
+        # A key rotation waits for the users without a host, which are the remembered ones.
+        assert [x.name for x in gateway.member.keyring.list_users() if not x.host] == ["web"]
 
         monkeypatch.setattr(client_expiry, "wall_time", lambda: 2**63)
         site.pem.write_bytes(Authority(KEY).issue_client("web", datetime(2021, 1, 1, tzinfo=UTC)))

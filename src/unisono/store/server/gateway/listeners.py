@@ -284,7 +284,8 @@ class TlsDoor:
         if reason := self._explain_refusal(client):
             self._gateway.reject(stream, client, reason)
             return
-        self._remembered[client._replace(host="")] = None
+        if not client.is_single_use:  # it will never renew, and so would hold up a key rotation
+            self._remembered[client._replace(host="")] = None
         if len(self._remembered) > REMEMBERED_MAX:
             del self._remembered[next(iter(self._remembered))]
         self._gateway.accept(stream, client)
