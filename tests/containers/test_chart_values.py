@@ -139,3 +139,9 @@ def test_installed_cluster_keeps_its_name(tmp_path: Path) -> None:
     assert "shop-keygen" not in {each["metadata"]["name"] for each in resources}
     renamed = helm("template", "shop", values="unisono.nameOverride=db", chart=parent)
     assert renamed.returncode and "set fullnameOverride=shop" in renamed.stderr
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="Helm owns the clients' Secrets")
+def test_helm_status_cannot_show_credentials() -> None:
+    """With `--output json`, Helm prints the live state of every resource that is not a hook."""
+    assert not [each for each in render() if each["kind"] == "Secret"]
