@@ -58,6 +58,7 @@ WITH_MAJORITY = [
     ("auth credentials web -o web.pem", 0, "web.pem"),
     ("admin revoke web", 0, "web"),
     ("admin revocations", 0, "web"),
+    ("admin dismiss web", 0, "is not a remembered client"),
     ("auth keygen -k new.key", 0, ""),
     ("auth keyring show", 0, "active"),
     ("auth keyring install new.key", 0, "is installed"),
