@@ -29,6 +29,7 @@ from unisono._base.ids import default_host_name
 from unisono._base.limits import MIB
 from unisono._os import forks
 from unisono._os.entropy import random_bytes
+from unisono._os.lease_host import lease_host
 from unisono._os.wall_clock import wall_time
 from unisono.engine.values import Batch, BatchEvent, Gap, Reason, Ring, View
 from unisono.replication.envelope import SEALED_HELLO, unwrap, wrap
@@ -115,7 +116,9 @@ class ReplicaDriver:
             needs_ring_quorum: Whether to pause while the daemon reports that it has no quorum.
         """
         assert settings.is_durable == (store is not None)
-        self.core = core_factory.get()(settings, machine, random_bytes, wall_time)
+        self.core = core_factory.get()(
+            settings, machine, random_bytes, wall_time, lease_host.get().clock
+        )
         self.pair = self.core.pair
         self.names = HostNames({})
         self._has_new_node = asyncio.Event()
@@ -328,6 +331,14 @@ class ReplicaDriver:
         It gets CommitUnknown if the replica stops first. Raises UsageError if it has stopped.
         """
         self.call_core("read", self.core.reads.submit, callback)
+
+    def read_leased(self, callback: CommitCallback) -> bool:
+        """Like `read`, under the primary's lease. Return False, and do nothing, if there is none.
+
+        `callback` may run before this returns.
+        """
+        # A replica that is leaving the group has no lease, since the others will not wait for it.
+        return self._is_running and self.core.read_leased(callback)
 
     def barrier(self, callback: CommitCallback) -> None:
         """Like `read`, but also wait for the operations that have been submitted here."""
@@ -611,6 +622,7 @@ class ReplicaDriver:
             self._is_running = False
             self._report_vote(0)
             self.core.client.abandon()
+            self.core.reads.unsent += self.core.lease.give_up()
             self.core.reads.abandon()
             if self._has_space is not None:
                 self._has_space.set()
@@ -719,6 +731,9 @@ class ReplicaDriver:
                 if self.me not in members:
                     self.pair.forfeit()
                 self.pair.on_exit([each for each, why in event.left.items() if why in _EXITS])
+                for process, reason in event.left.items():
+                    if reason is Reason.LEAVE:  # one that has only lost its daemon may still serve
+                        self.core.lease.on_given_up(process)
                 self._is_disconnected = False
                 self._group_members = tuple(members)
                 self._links.on_members(self.me, self._group_members)

@@ -297,11 +297,12 @@ class CheckedReplica(ReplicaCore):
         machine: StateMachine,
         random_bytes: Callable[[int], bytes],
         wall_time_ns: Callable[[], int],
+        lease_clock: Callable[[], float],
         *,
         on_broken: Callable[[BrokenInvariant], object] | None = None,
     ) -> None:
         """Create the replica. Without `on_broken`, a step raises BrokenInvariant."""
-        super().__init__(settings, machine, random_bytes, wall_time_ns)
+        super().__init__(settings, machine, random_bytes, wall_time_ns, lease_clock)
         self._on_broken = on_broken
         self._check_machine = getattr(machine, "check_invariants", None)
         self._checked_position = ORIGIN

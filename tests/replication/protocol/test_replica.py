@@ -59,7 +59,9 @@ class Harness:
         settings = ReplicaSettings("a", 3, is_durable, is_mergeable, Tuning(**tuning))
         self.primary = process(primary)
         self.executed = Operations()
-        self.core = CheckedReplica(settings, self.executed, Random(1).randbytes, lambda: 0)
+        self.core = CheckedReplica(
+            settings, self.executed, Random(1).randbytes, lambda: 0, lambda: 0
+        )
         self.core.state.member = b"a"
         self.core.on_members(process("a"), map(process, "abc"))
         self.core.take_messages()

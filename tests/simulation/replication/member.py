@@ -73,6 +73,10 @@ class PersistentState:
         """Return the time on this host's clock."""
         return EPOCH_NS + self.scheduler.now + int(self.clock_offset * SECOND)
 
+    def lease_clock(self) -> float:
+        """Return the seconds on this host's monotonic clock."""
+        return self.scheduler.now / SECOND
+
 
 class Member:
     """One run of a member's process."""
@@ -87,7 +91,7 @@ class Member:
         self.process = process
         self.ledger = Ledger(partial(cluster.observer.on_ledger, host.number))
         self.core = CheckedReplica(
-            settings, self.ledger, cluster.random.randbytes, host.wall_time_ns
+            settings, self.ledger, cluster.random.randbytes, host.wall_time_ns, host.lease_clock
         )
         self.core.is_watched = lambda: self.core.client.id[0] % 4 == 0
         self._has_batch_timer = self._is_batch_due = False

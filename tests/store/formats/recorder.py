@@ -199,6 +199,8 @@ async def _use_cluster(members: Members) -> None:
         await _use_job_keys(await client.open("keyed jobs", Queue))
         members.start(3)
         await asyncio.sleep(3)
+    async with unisono.connect(f"tls://{members.addresses[0]}?reads=leased") as client:
+        await (await client.open("counter", Counter)).get()
     await asyncio.sleep(1)
 
 

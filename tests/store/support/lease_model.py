@@ -113,6 +113,7 @@ class ModelMember:
 
     storage_error = None
     is_synced = is_connected = True
+    is_full = False
     me = (1, 1)
 
     def __init__(self, log: ModelLog, rate: float = 1.0, offset: float = 0.0) -> None:

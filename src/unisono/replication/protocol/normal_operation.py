@@ -31,6 +31,7 @@ every participant, so that the quorums still intersect (Howard et al., "Flexible
 from __future__ import annotations
 
 from collections import deque
+from math import inf
 from typing import Final
 
 from msgspec import Struct, structs
@@ -634,6 +635,8 @@ class ReadIndex:
     def __init__(self) -> None:
         self.unsent: list[CommitCallback] = []
         self.rounds: deque[_Round] = deque()
+        self.confirmed_at = -inf
+        """When the last round began that has finished in this view, for `ReadLease`."""
         self._number = 0
         self._peers: tuple[ProcessId, ...] | None = None
         """The voters to ask: those that answered first when all were last asked."""
@@ -643,7 +646,12 @@ class ReadIndex:
         self.unsent.append(callback)
 
     def start_round(
-        self, view: ActiveView, me: ProcessId, index: int | None, outbox: list[Addressed]
+        self,
+        view: ActiveView,
+        me: ProcessId,
+        index: int | None,
+        outbox: list[Addressed],
+        now: float = -inf,
     ) -> None:
         """Ask for one confirmation of all queued reads. Only the primary knows their `index`."""
         if len(self.rounds) < READ_ROUNDS_MAX:
@@ -652,7 +660,7 @@ class ReadIndex:
                 self._peers = None
             # A spare may still be in a view that the voters have left, so it proves nothing.
             voters = {me} if me in view.confirmers else set()
-            self.rounds.append(_Round(self._number, self.unsent, voters, index))
+            self.rounds.append(_Round(self._number, self.unsent, voters, index, now))
             self.unsent = []
             # Asking a deferred backup would wake it, whereas the others get the entries anyway.
             self._ask(view, me, view.deferred if view.is_near else set(), outbox)
@@ -696,6 +704,7 @@ class ReadIndex:
             if not is_confirmed or first.index is None or first.index > executed:
                 break
             count += 1
+            self.confirmed_at = first.started_at
             for callback in rounds.popleft().callbacks:
                 callback(None)
         return count
@@ -718,7 +727,7 @@ class ReadIndex:
         """Keep the unfinished reads for the next view, whose commits their indexes would miss."""
         self.unsent[:0] = [callback for each in self.rounds for callback in each.callbacks]
         self.rounds.clear()
-        self._peers = None
+        self._peers, self.confirmed_at = None, -inf
 
     def abandon(self) -> None:
         """Fail all reads."""
@@ -733,4 +742,5 @@ class _Round(Struct):
     callbacks: list[CommitCallback]
     confirmed_by: set[ProcessId]
     index: int | None
+    started_at: float
     is_old: bool = False

@@ -2,7 +2,8 @@
 
 `ReplicaCore` is a state machine without I/O. Its owner passes it messages and membership changes,
 multicasts what `take_messages` returns, sends what `take_direct` returns, and writes what
-`take_transaction` returns. Safety depends neither on timing nor on the delivery of messages.
+`take_transaction` returns. Safety depends neither on timing nor on the delivery of messages,
+apart from that of the optional leased reads (`read_lease`).
 """
 
 from collections import Counter, deque
@@ -11,7 +12,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from unisono._base.errors import StorageError, WireError
 from unisono._base.levels import Levels, describe_mismatch
-from unisono.replication.protocol.client import Client
+from unisono.replication.protocol.client import Client, CommitCallback
 from unisono.replication.protocol.configuration import (
     Authority,
     Configuration,
@@ -56,6 +57,7 @@ from unisono.replication.protocol.planning import (
     is_foreign,
     select_kin,
 )
+from unisono.replication.protocol.read_lease import ReadLease
 from unisono.replication.protocol.rivals import Rival, describe_stranger
 from unisono.replication.protocol.settings import BUSY_TICKS, PeerTimer, ReplicaSettings
 from unisono.replication.protocol.storage import Transaction
@@ -106,12 +108,14 @@ class ReplicaCore:
         machine: StateMachine,
         random_bytes: Callable[[int], bytes],
         wall_time_ns: Callable[[], int],
+        lease_clock: Callable[[], float],
     ) -> None:
         """Create an empty replica. If it has a store, call `state.load` before anything else."""
         self.settings = settings
         self.state = LocalState(settings, machine, random_bytes)
         self.client = Client(random_bytes(ID_BYTES), settings.tuning.window_bytes)
         self.reads = ReadIndex()
+        self.lease = ReadLease(settings.tuning.read_lease_seconds, lease_clock)
         self.pair = Pair()
         """Call `on_members` or `on_pair_changed` after passing it an event."""
         self.events: deque[Event] = deque()
@@ -226,6 +230,7 @@ class ReplicaCore:
 
     def _leave_view(self) -> None:
         self.view = self._role = self._view_change = self._start = self.blocked = None
+        self.reads.unsent += self.lease.give_up()
         self.reads.restart()
         self._wants_to_join = False
         self._reset_timeouts()
@@ -333,7 +338,7 @@ class ReplicaCore:
             view_change.has_reported = True
             self.pair.reported, self._reported_evidence = self.pair.setup, self.pair.evidence
             messages.append(self._report(view_change.id))
-        if view := self.view:
+        if (view := self.view) and not self.lease.withholds(view, state.configurations):
             stored = state.stored_index if view.is_durable else state.log.head.index
             if announcement := view.take_announcement(stored):
                 messages.append(announcement)
@@ -350,13 +355,16 @@ class ReplicaCore:
             # Until its record has run, a view may lack the effects of earlier views' commits.
             if view.is_established and self.reads.unsent:
                 index = role.choose_read_index(self._me) if isinstance(role, Primary) else None
-                self.reads.start_round(view, self._me, index, self._direct)
+                self.reads.start_round(view, self._me, index, self._direct, self.lease.clock())
                 view.busy_ticks = BUSY_TICKS
                 if view.confirmations_needed == 1:
                     self._finish_reads(view)
             if view.is_established and self.client.unsent:
                 self._send_requests(view)
+            head = self.state.log.head
             role.send(self._direct)
+            if self.state.log.head is not head:
+                self.lease.on_appended(self.state.log.head.index)
             if type(role) is Primary and role.stranded and role.stranded - self._unresponsive:
                 self._evict(role.stranded)  # waiting cannot help, and only a view starts a transfer
             if view.commit_index > self.state.commit:
@@ -373,7 +381,10 @@ class ReplicaCore:
     @property
     def is_batching(self) -> bool:
         """Whether the owner has to call `end_batch` within `BATCH_SECONDS`."""
-        return self._role is not None and self._role.batch_end > 0
+        view, role = self.view, self._role
+        if view is None or role is None:
+            return False
+        return role.batch_end > 0 or view.announced is None  # it may be waiting out a promise
 
     def end_batch(self) -> None:
         """Let `take_direct` return the messages that have been deferred."""
@@ -401,6 +412,8 @@ class ReplicaCore:
         elif not self._role.on_prepare(message):
             self.counters["log_mismatches"] += 1
             self.propose_view()
+        elif message.entries:
+            self.lease.promise(view)
 
     def _on_prepare_ok(self, message: PrepareOk, sender: ProcessId, _view: ActiveView) -> None:
         if isinstance(self._role, Primary):
@@ -409,6 +422,8 @@ class ReplicaCore:
     def _on_check_view(self, message: CheckView, sender: ProcessId, view: ActiveView) -> None:
         index = self._role.choose_read_index(sender) if isinstance(self._role, Primary) else 0
         stored = self.state.stored_index if self.settings.is_durable else self.state.log.head.index
+        if sender == view.primary:
+            self.lease.promise(view)
         reply = ViewOk(view.id, message.round, index, stored)
         self._direct.append(((sender,), encode_message(reply), False))
 
@@ -426,6 +441,25 @@ class ReplicaCore:
             self.counters["confirmed_reads"] += count
             if state.commit == state.log.head.index:
                 self._stalled_ticks = 0
+
+    def read_leased(self, callback: CommitCallback) -> bool:
+        """Start a read that needs no confirmation. Return False, and do nothing, without a lease.
+
+        If the read's index has been executed, `callback` runs before this returns.
+        """
+        view, role, state = self.view, self._role, self.state
+        if view is None or not isinstance(role, Primary) or state.is_damaged:
+            return False
+        if not self.lease.is_held(view, self.reads.confirmed_at):
+            return False
+        self.counters["leased_reads"] += 1
+        # A backup can commit before the primary knows, so the commit index would not do.
+        if (index := role.choose_read_index(self._me)) <= state.executor.position.index:
+            callback(None)
+        else:
+            self.lease.waiting.append((index, callback))
+            view.busy_ticks = BUSY_TICKS
+        return True
 
     def survey(self) -> None:
         """Ask the other participants how far they have stored the log, to inform an operator."""
@@ -467,6 +501,8 @@ class ReplicaCore:
             self.client.acknowledge(session)
             if self.reads.rounds:
                 self._finish_reads(view)
+            if self.lease.waiting and not state.is_damaged:
+                self.lease.finish(state.executor.position.index)
         else:
             self._establish(view)
             self.client.start_view(session)
@@ -694,6 +730,7 @@ class ReplicaCore:
             self._commit(self.view)
 
     def _on_withdraw(self, sender: ProcessId) -> None:
+        self.lease.on_given_up(sender)
         self._unresponsive.add(sender)
         if self.view is not None and sender in self.view.participants:
             self.propose_view()
@@ -1057,6 +1094,7 @@ class ReplicaCore:
             self._check_view_change(view_change)
         if view is not None:
             self._check_view(view)
+        assert view or not self.lease.waiting, "a read's index could miss a later view's commits"
         for each in self.reads.rounds:
             assert view, "a confirmation of an old view would allow a stale read"
             assert view.is_established, "a read could miss what earlier views have committed"

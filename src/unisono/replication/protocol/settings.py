@@ -36,6 +36,11 @@ class Tuning:
     retry_ticks: int = 30
     """How long a stalled step waits before a new view is proposed. It doubles with each attempt."""
     backoff_ticks_max: int = 300
+    read_lease_seconds: float = 0.07
+    """The length of the primary's lease. All replicas must agree on it, so a level fixes it.
+
+    A failover waits for up to 1.1 times as long and `BATCH_SECONDS`, which is less than 0.1 s.
+    """
     window_bytes: int = 2 * MIB
     """How far the primary's log may be ahead of a quorum's, and a replica's requests of its log.
 

@@ -12,7 +12,7 @@ import shlex
 from collections.abc import Callable, Mapping, Sequence
 from math import inf
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypedDict, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypedDict, TypeVar
 from urllib.parse import quote, unquote
 
 from unisono._base.errors import UsageError
@@ -62,6 +62,7 @@ def _parse_seconds(text: str) -> float:
 _OPTIONS: Final[Mapping[str, tuple[Callable[[str], object], str]]] = {
     "credentials": (str, "a path"),
     "lease": (_parse_seconds, "a positive number of seconds"),
+    "reads": (str, "linearizable or leased"),
     "timeout": (_parse_seconds, "a positive number of seconds"),
     "namespace": (str, "a name"),
     "member_uid": (int, "an integer"),
@@ -75,6 +76,7 @@ _DAEMON_OPTIONS: Final = ("protocol", "reconnect")
 class Options(TypedDict, total=False):
     """The rarely needed arguments of `connect`. None selects the URL's value or the default."""
 
+    reads: Literal["linearizable", "leased"] | None
     namespace: str | None
     member_uid: int | None
     protocol: str | None
@@ -97,6 +99,7 @@ class Url(NamedTuple):
     credentials: str | None = None
     lease: float | None = None
     timeout: float | None = None
+    reads: str = "linearizable"
     data_dir: Path | None = None
     """The member's directory, if the process has found the member through its environment."""
 
@@ -181,7 +184,7 @@ class Destination(NamedTuple):
         options: dict[str, Any] = {"timeout": self.timeout, "lease": self.lease}
         if self.url:
             options |= {"namespace": self.url.namespace, "advice": self.url.advise()}
-            options["explain_absence"] = self.url.explain_absence
+            options |= {"explain_absence": self.url.explain_absence, "reads": self.url.reads}
         return options
 
     @property

@@ -76,6 +76,10 @@ class Read(_Frame, frozen=True, tag=2):
     """`encode_plain` of a list."""
 
 
+class LeasedRead(Read, frozen=True, tag=9):
+    """A `Read` for which the primary's lease may replace the barrier. It needs level 5."""
+
+
 class Cancel(_Frame, frozen=True, tag=3):
     """Withdraws the `Read` of this ID. It has no reply, and the read may or may not get one."""
 
@@ -154,7 +158,6 @@ class Refusal(_Frame, frozen=True, tag=11):
     reason: str
 
 
-@final
 class Status(_Frame, frozen=True, tag=12):
     """The member's health. It is also sent when that changes, and while requests are throttled."""
 
@@ -179,6 +182,10 @@ class Status(_Frame, frozen=True, tag=12):
     is_primary: bool = False
 
 
+class LeaseStatus(Status, frozen=True, tag=15):
+    """The `Status` from level 5 on, which tells the client that it may send a `LeasedRead`."""
+
+
 @final
 class Reply(_Frame, frozen=True, tag=13):
     """The outcome of a request."""
@@ -201,8 +208,10 @@ class Failed(_Frame, frozen=True, tag=14):
     the write was certainly not executed, and otherwise CommitUnknown."""
 
 
-FromClient: TypeAlias = Hello | Read | Cancel | Write | Ping | OpenSession | Resume | Renew
-FromMember: TypeAlias = Refusal | Status | Reply | Failed
+FromClient: TypeAlias = (
+    Hello | Read | LeasedRead | Cancel | Write | Ping | OpenSession | Resume | Renew
+)
+FromMember: TypeAlias = Refusal | Status | LeaseStatus | Reply | Failed
 
 _encode: Final = msgpack.Encoder().encode
 

@@ -277,7 +277,7 @@ async def test_stopping_member_says_so_and_finishes_its_requests(members: Member
     gateway.close()
     await until(lambda: not client.link.is_open)
     assert len(client.answers) == 100
-    assert any(type(each) is messages.Status and each.is_stopping for each in client.received)
+    assert any(isinstance(each, messages.Status) and each.is_stopping for each in client.received)
 
 
 @on_members(1)

@@ -1,5 +1,6 @@
 """Creates the handles on objects, for a connection or for one acquisition of a lock."""
 
+from functools import partial
 from typing import Any, Final, TypeVar, get_args, get_origin
 
 from msgspec.structs import replace
@@ -18,12 +19,13 @@ _BUILTINS: Final[dict[str, Any]] = {"Dict": Dict, "Set": Set, "Counter": Counter
 
 
 class FencedSession:
-    """A view of a `Session` whose writes carry a fence."""
+    """A view of a `Session` whose writes carry a fence, and whose reads use no lease."""
 
     command = Session.command
 
     def __init__(self, session: Session, fence: Fence) -> None:
         self._session, self._fences = session, (fence,)
+        self.read = partial(session.read, is_under_lock=True)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._session, name)

@@ -401,7 +401,7 @@ class Channel:
         received += data
         try:
             while received and (message := take_from_member(received)) is not None:
-                if type(message) is Status:
+                if isinstance(message, Status):
                     self._on_status(message)
                 elif type(message) is Refusal:
                     self._on_refusal(message)

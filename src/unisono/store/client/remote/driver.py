@@ -33,6 +33,7 @@ T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 TIMER_SECONDS_MIN: Final = 0.001
 LEASE_SECONDS_MIN: Final = 0.1
+READ_MODES: Final = "linearizable", "leased"
 READ_BYTES: Final = 64 * KIB
 _SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0)
 
@@ -47,6 +48,7 @@ class BaseDriver(ABC):
         *,
         timeout: float | None = 10,
         lease: float | None = None,
+        reads: str = READ_MODES[0],
         namespace: str | None = None,
         advice: str = "",
         explain_absence: Callable[[], str] = str,
@@ -57,6 +59,9 @@ class BaseDriver(ABC):
         low, high = LEASE_SECONDS_MIN, REMOTE_LEASE_SECONDS_MAX / LEASE_SHARE
         if lease is not None and not (is_duration(lease, 0, high) and lease >= low):
             raise UsageError(f"invalid lease {lease!r}: expected {low:g} to {high:g} seconds")
+        if reads not in READ_MODES:
+            raise UsageError(f"invalid reads {reads!r}: expected 'linearizable' or 'leased'")
+        self.leases_reads = reads == "leased"
         self.addresses, self.timeout = [*dict.fromkeys(addresses)], timeout
         self._dial, self._lease, self._namespace, self._advice = dial, lease, namespace, advice
         self.explain_absence = explain_absence

@@ -89,6 +89,7 @@ class ClientQuery(PendingCall, eq=False):
     method: str
     arguments: bytes
     waits: bool
+    is_leased: bool = False
     order: int = 0
     """Its position among the client's commands and queries, and its ID on the wire."""
 

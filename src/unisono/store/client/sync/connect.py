@@ -49,8 +49,10 @@ def connect(
             on objects wait indefinitely.
         lease: The time within which the locks, ephemeral keys and jobs of this client move on if it
             fails, in seconds. The default is 10, or more on a ring that fails over slowly.
-        **options: The other options of the URL's query: `namespace` and `member_uid`, and for a
-            daemon `protocol` and `reconnect`.
+        **options: The other options of the URL's query: `reads`, `namespace` and `member_uid`, and
+            for a daemon `protocol` and `reconnect`. With `reads="leased"`, the primary answers
+            reads of objects alone while it has a lease. That saves a round trip, but a primary
+            whose clock stands still can serve an old value. Reads under a lock are never leased.
 
     Returns:
         The connection. This function performs no I/O.

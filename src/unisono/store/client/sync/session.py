@@ -41,6 +41,7 @@ from unisono.store.wire.plain_values import are_atom_types, encode, encode_plain
 GOODBYE_SECONDS_MAX: Final = 2.0
 """How long closing waits for the end of the session, which otherwise expires."""
 CLEAN_UPS_PER_BATCH_MAX: Final = 32
+_LEASED_KINDS: Final = frozenset(("Dict", "Set", "Counter", "Queue"))
 _Request = TypeVar("_Request", bound=Outcome)
 
 
@@ -142,6 +143,7 @@ class Session(Driver):
         timeout: float | None = None,
         hold: Hold | None = None,
         stop: StopFlag | None = None,
+        is_under_lock: bool = False,
     ) -> Any:
         """Ask a member, and return `convert(answer)`. Raises LeaseLost once `hold` is lost.
 
@@ -158,6 +160,9 @@ class Session(Driver):
             raise describe_excess(data)
         deadline, patience = self.find_limits(timeout, waits)
         query = ClientQuery(deadline, patience, kind, name, method, data, waits)
+        if self.leases_reads and kind in _LEASED_KINDS:
+            # A lock's holder must see its predecessor's writes, whatever the clocks do.
+            query.is_leased = not (is_under_lock or self.stranded or fences.attached())
         if hold is not None:
             with self.mutex:
                 if loss := hold.poll():

@@ -257,6 +257,8 @@ class Connection:
             self.reads.start(message)
         elif type(message) is messages.Write:
             self.writes.write(message)
+        elif type(message) is messages.LeasedRead:
+            self.reads.start(message)
         elif type(message) is messages.Renew:
             self.writes.renew(message)
         elif type(message) is messages.Ping:
@@ -522,11 +524,14 @@ class Reads:
         position = self._writes.finished + self._writes.count
         started_at = self._now() if handler.needs_majority else None
         accepted = read, handler.function, position, started_at
-        if self.batch is None:
-            self.batch = [accepted]
-            self._host.member.read(partial(self._on_confirmed, self.batch))
-        else:
+        if self.batch is not None:
             self.batch.append(accepted)
+            return
+        confirm = partial(self._on_confirmed, batch := [accepted])
+        may_lease = type(read) is messages.LeasedRead and handler.needs is _READ
+        if not (may_lease and self._host.member.driver.read_leased(confirm)):
+            self.batch = batch  # not under the lease, or an ordinary read could share it
+            self._host.member.read(confirm)
 
     def _authorize(self, read: messages.Read, need: Need) -> None:
         query = self._peer.create_query(read.kind, read.name)

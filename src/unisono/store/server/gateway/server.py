@@ -26,6 +26,7 @@ from unisono._os.lease_host import lease_host
 from unisono._os.socket_driver import SEND_FLAGS, Socket, Watcher
 from unisono._os.wall_clock import wall_time
 from unisono.replication.driver import KeyMissing
+from unisono.replication.levels import READ_LEASE_LEVEL
 from unisono.store.server.clients import EMBEDDED_NAME, Principal
 from unisono.store.server.gateway import budget
 from unisono.store.server.gateway.budget import Identity, find_memory_hogs
@@ -118,7 +119,8 @@ class Gateway:
         member = self.member
         problem = member.explain_unavailability()
         lacks_majority = member.lacks_majority or member.error is not None
-        status = messages.Status(
+        kind = messages.LeaseStatus if member.catalog.level >= READ_LEASE_LEVEL else messages.Status
+        status = kind(
             member.node_id,
             member.settings.failure_detection_seconds,
             problem,
