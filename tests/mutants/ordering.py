@@ -184,12 +184,20 @@ ORDERING: Final = (
         "alone-is-never-safe",
         "The fast path delivers a safe message before all members have it.",
         TotemFastPath,
-        "try_fast_receive",
+        "_decode_single",
         "or guarantee\n",
         "",
     ),
 )
 CARGO: Final = (
+    Mutant(
+        "fast-visit-not-counted",
+        "A message that is sent on a fast visit is not counted in the token's fcc.",
+        TotemFastPath,
+        "try_fast_visit",
+        "token.fcc + len(new) - flow.my_trc",
+        "token.fcc - flow.my_trc",
+    ),
     Mutant(
         "cargo-counts-as-safe",
         "A carried message counts as safe before it has reached the remaining members.",

@@ -2,6 +2,7 @@
 
 from random import Random
 
+from tests.simulation.fast_path import RandomFastPath
 from unisono._base.ids import SECOND, NodeId
 from unisono.testing.simulator.checkers import ring_checkers
 from unisono.testing.simulator.cluster import Cluster, ring_settings
@@ -15,6 +16,7 @@ def run_conversation(seed: int) -> Cluster:
     cluster = Cluster(
         nodes, seed=str(seed), settings=ring_settings(300), options=quiet, checkers=ring_checkers()
     )
+    cluster.world.short_way = RandomFastPath(seed)
     for node in nodes:
         cluster.start(node)
     assert cluster.run_until_converged(10 * SECOND)

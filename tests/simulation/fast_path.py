@@ -19,12 +19,13 @@ from unisono._base.log_events import Log
 from unisono.engine.core import FastPath
 from unisono.engine.ring_interface import Delivered, Guarantee, Multicast
 from unisono.engine.totem import Totem
-from unisono.engine.totem.wire import MCAST_START
+from unisono.engine.totem.wire import MCAST_START, TYPE_OFFSET, TYPE_TOKEN, is_loaded_token
 from unisono.testing.simulator.checkers import Violation
 
 COMPARED_SEEDS: Final = 4
 """Only every n-th seed runs comparisons, because copying the state machine is slow."""
 COMPARED_CHANCE: Final = 0.3
+COMPARED_IDLE_CHANCE: Final = 0.02
 COMPARISONS_MAX: Final = 40
 CACHES: Final = {"_prefixes"}
 """Attributes that are pure caches, and are excluded from comparisons."""
@@ -58,6 +59,8 @@ class RandomFastPath(FastPath):
     def __init__(self, seed: int) -> None:
         self._random = Random(f"{seed}/short way")
         self._comparisons_left = 0 if seed % COMPARED_SEEDS else COMPARISONS_MAX
+        self._visit_random = Random(f"{seed}/visits")
+        self._visit_comparisons_left = self._comparisons_left
 
     def send(self, ring: Any, request: Multicast, now: Nanos) -> list[Any] | None:
         """Send via the fast path if it is chosen and applicable; otherwise return None."""
@@ -76,6 +79,20 @@ class RandomFastPath(FastPath):
         if datagram[: len(MCAST_START)] == MCAST_START and self._is_compared():
             compare_receiving(ring, datagram, source, now)
         return super().receive(ring, datagram, source, now)
+
+    def visit(self, ring: Any, datagram: Buffer, now: Nanos) -> bool:
+        """Visit via the fast path if it is chosen and applicable; otherwise return False."""
+        chance = self._visit_random.random()
+        if chance >= 0.5:
+            return False
+        is_token = datagram[TYPE_OFFSET : TYPE_OFFSET + 1] == bytes([TYPE_TOKEN])
+        if self._visit_comparisons_left and is_token and ring.all_unisono:
+            # Most tokens are idle, and would use up the comparisons before the traffic starts.
+            is_busy = ring.queue_level or is_loaded_token(bytes(datagram))
+            if chance < (COMPARED_CHANCE if is_busy else COMPARED_IDLE_CHANCE) / 2:
+                self._visit_comparisons_left -= 1
+                compare_visiting(ring, datagram, now)
+        return super().visit(ring, datagram, now)
 
     def _is_compared(self) -> bool:
         if not self._comparisons_left or self._random.random() >= COMPARED_CHANCE:
@@ -102,6 +119,18 @@ def compare_receiving(totem: Totem, datagram: Buffer, source: NodeId | None, now
         general.receive(datagram, source, now)
     _compare(fast, general, None if delivered is None else [delivered], now)
     return delivered is not None
+
+
+def compare_visiting(totem: Totem, datagram: Buffer, now: Nanos) -> bool:
+    """Return True if the fast path accepts the token. Raises Violation if the paths differ.
+
+    The effects are still part of the state here, so their order must be the same too.
+    """
+    fast, general = _copy_twice(totem)
+    if is_taken := fast.try_fast_visit(datagram, now):
+        general.receive(datagram, None, now)
+    _compare(fast, general, None, now)
+    return is_taken
 
 
 def _copy_twice(totem: Totem) -> tuple[Totem, Totem]:

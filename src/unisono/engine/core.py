@@ -129,6 +129,9 @@ class Ring(Protocol):
     ) -> Delivered | None:
         """Deliver the next message directly, or return None if `receive` must be used."""
 
+    def try_fast_visit(self, datagram: Buffer, now: Nanos) -> bool:
+        """Process an ordinary token as `receive` would, or return False if that must be used."""
+
     def expire(self, now: Nanos) -> None:
         """Handle all timers that are due."""
 
@@ -194,6 +197,10 @@ class FastPath:
     ) -> Delivered | None:
         """Return the delivered message, or None if the datagram needs the general path."""
         return ring.try_fast_receive(datagram, source, now)
+
+    def visit(self, ring: Ring, datagram: Buffer, now: Nanos) -> bool:
+        """Return True if the datagram was a token that the ring has now processed."""
+        return ring.try_fast_visit(datagram, now)
 
 
 FAST_PATH: Final = FastPath()
@@ -272,7 +279,8 @@ class NodeCore:
         """Process one datagram, which must not be modified afterwards."""
         delivered = self._fast_path.receive(self._ring, datagram, source, now)
         if delivered is None:
-            self._ring.receive(datagram, source, now)
+            if not self._fast_path.visit(self._ring, datagram, now):
+                self._ring.receive(datagram, source, now)
             self._has_ring_work = True
         else:
             self._deliver(delivered, now)

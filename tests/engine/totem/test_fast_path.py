@@ -1,6 +1,7 @@
 """Tests that the fast paths either match the general path or decline without side effects."""
 
 from copy import deepcopy
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -8,9 +9,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.engine.totem.ring import SETTINGS, Ring
-from tests.simulation.fast_path import compare_receiving, compare_sending
+from tests.simulation.fast_path import compare_receiving, compare_sending, compare_visiting
 from tests.support.cases import examples, in_one_test, one_in
-from unisono._base.ids import NodeId
+from unisono._base.ids import Nanos, NodeId
 from unisono.engine.ring_interface import Delivered, Guarantee, Multicast, SendAll, SubmitResult
 from unisono.engine.totem import Totem, wire
 from unisono.engine.totem.totempg import packet_capacity
@@ -25,7 +26,8 @@ class ComparingRing(Ring):
 
     def __init__(self, count: int, seed: int) -> None:
         self.random = Random(seed)
-        self.taken = {"sent": 0, "received": 0}
+        self.taken = {"sent": 0, "received": 0, "visited": 0}
+        self.is_comparing_visits = False
         super().__init__(count, all_unisono=True)
 
     def send(self, number: int, text: bytes, *, safe: bool = False) -> SubmitResult:
@@ -53,6 +55,8 @@ class ComparingRing(Ring):
                     self.apply(number, delivered)
                     self.run_effects(number)
                     return
+        elif self.is_comparing_visits and compare_visiting(machine, datagram, self.now):
+            self.taken["visited"] += 1
         super().inject(number, datagram)
 
 
@@ -165,3 +169,76 @@ def test_fast_send_does_not_extend_a_hold_beyond_the_limit_of_the_lease() -> Non
     ring.run_until(lambda: ring.all_have(1)() and machine._hold.token is not None)
     machine._context.hold_ns_max = 1_000
     assert compare_sending(machine, Multicast(GROUP, b"second"), ring.now)
+
+
+def take_turns(ring: Ring, rounds: int, size: int = 8) -> None:
+    """Let every node send a message, and send its next one once that has been delivered to it."""
+    sent = dict.fromkeys(ring.machines, 0)
+    before = {number: len(ring.deliveries[number]) for number in sent}
+
+    def send_next() -> bool:
+        for number, count in sent.items():
+            origins = [origin for origin, _ in ring.deliveries[number][before[number] :]]
+            if origins.count(number) == count < rounds:
+                ring.send(number, bytes(size))
+                sent[number] += 1
+        return min(sent.values()) == rounds
+
+    ring.run_until(send_next)
+
+
+@pytest.mark.long
+@in_one_test("size", [8, 400, LARGEST, LARGEST + 1])
+def test_fast_visit_matches_general_path_while_members_take_turns(size: int) -> None:
+    ring = ComparingRing(3, seed=size)
+    ring.form()
+    ring.run(20)
+    ring.is_comparing_visits = True
+    take_turns(ring, 4, size)
+    ring.run_until(ring.all_have(12))
+    assert ring.taken["visited"]
+
+
+def loaded_token() -> tuple[Ring, Totem, wire.Token]:
+    """Return a busy ring, node 2 with a queued message, and the loaded token that it gets next."""
+    ring = Ring(3, all_unisono=True)
+    ring.form()
+    take_turns(ring, 5)
+    token = ring.intercept_token(2)
+    assert token.cargo
+    two = ring.machines[2]
+    if not two.queue_level:
+        two.submit(Multicast(GROUP, b"queued"), ring.now)
+    assert compare_visiting(two, wire.encode_token(token), ring.now)
+    return ring, two, token
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("step", one_in(2, [5, 1]))
+def test_both_paths_agree_on_corrupted_tokens(step: int) -> None:
+    ring, two, token = loaded_token()
+    datagram = wire.encode_token(token)
+    for position in range(0, len(datagram), step):
+        for value in (0, 1, 0xFF):
+            corrupted = bytearray(datagram)
+            corrupted[position] = value
+            compare_visiting(two, bytes(corrupted), ring.now)
+        assert not compare_visiting(two, datagram[:position], ring.now)
+
+
+def test_fast_visit_declines_a_token_whose_cargo_is_missing() -> None:
+    ring, two, token = loaded_token()
+    assert not compare_visiting(two, wire.encode_token(replace(token, cargo=())), ring.now)
+
+
+@in_one_test("guarantee", list(Guarantee))
+def test_fast_visit_declines_if_two_messages_are_queued(guarantee: Guarantee) -> None:
+    ring, two, token = loaded_token()
+    two.submit(Multicast(GROUP, b"another", guarantee), ring.now)
+    assert not compare_visiting(two, wire.encode_token(token), ring.now)
+
+
+def test_fast_visit_declines_after_a_pause() -> None:
+    ring, two, token = loaded_token()
+    later = Nanos(ring.now + SETTINGS.token_timeout_ns)
+    assert not compare_visiting(two, wire.encode_token(token), later)

@@ -50,14 +50,15 @@ class Congestion:
     Attributes:
         window_bytes: The limit on a burst, including retransmissions.
         budget_bytes: The limit on the new messages of the current visit and hold.
+        expires_at: When the window returns to its initial size, unless it is used.
         frame_bytes: The limit on the contents of a new frame.
         small_bytes: The size up to which a frame or a burst says nothing about congestion.
     """
 
     __slots__ = (
         "_base_rotation_ns", "_blocked_visits", "_bursts", "_capacity", "_cautious_bursts",
-        "_effects", "_expires_at", "_flight_bytes", "_lost", "_stale_bursts", "budget_bytes",
-        "frame_bytes", "small_bytes", "window_bytes",
+        "_effects", "_flight_bytes", "_lost", "_stale_bursts", "budget_bytes",
+        "expires_at", "frame_bytes", "small_bytes", "window_bytes",
     )  # fmt: skip
 
     def __init__(self, capacity: int, effects: list[object]) -> None:
@@ -77,7 +78,7 @@ class Congestion:
         self._base_rotation_ns = 0
         self._lost: deque[int] = deque(maxlen=RTR_ENTRIES_MAX)
         """The messages that were most recently retransmitted."""
-        self._expires_at = now + UNUSED_NS_MAX
+        self.expires_at = now + UNUSED_NS_MAX
         self._resize(WINDOW_BYTES_INITIAL)
         self.budget_bytes = WINDOW_BYTES_INITIAL
 
@@ -93,8 +94,8 @@ class Congestion:
         if burst_bytes > self.small_bytes:
             self._bursts[burst_end] = self._bursts.get(burst_end, 0) + burst_bytes
             self._flight_bytes += burst_bytes
-        if now >= self._expires_at:
-            self._expires_at = now + UNUSED_NS_MAX
+        if now >= self.expires_at:
+            self.expires_at = now + UNUSED_NS_MAX
             self._cautious_bursts = 0
             self._resize(WINDOW_BYTES_INITIAL)
         if self._bursts:
@@ -151,7 +152,7 @@ class Congestion:
             size = bursts.pop(end)
             self._flight_bytes -= size
             if 2 * size >= self.window_bytes:
-                self._expires_at = now + UNUSED_NS_MAX
+                self.expires_at = now + UNUSED_NS_MAX
             if self._stale_bursts:
                 self._stale_bursts -= 1
             elif queue_delay_ns < QUEUE_DELAY_NS_MAX:

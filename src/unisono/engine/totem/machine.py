@@ -2,7 +2,7 @@
 
 Input arrives through `receive`, `submit` and `expire`. All output leaves through `drain`, and every
 state change goes through the transition table in `ring`. `TotemFastPath` bypasses this for a single
-small message.
+small message, and for a token visit with nothing to repair.
 """
 
 from collections.abc import Collection, Sequence
@@ -18,6 +18,7 @@ from unisono.engine.limits import (
     SELF_DELIVERY_ROUNDS_MAX,
     SEND_QUEUE_BYTES_MAX,
     STORED_MESSAGES_MAX,
+    TOKEN_BYTES_MAX,
 )
 from unisono.engine.quorum import Electorate
 from unisono.engine.ring_interface import (
@@ -34,21 +35,25 @@ from unisono.engine.ring_interface import (
 )
 from unisono.engine.totem.context import Context, Input, State, Timer
 from unisono.engine.totem.delivery import Delivery
-from unisono.engine.totem.pause import PauseDetector
 from unisono.engine.totem.ring import Ring
 from unisono.engine.totem.sort_queue import SortQueue
 from unisono.engine.totem.token_visit import HOLD_INITIAL_NS, TokenVisit
 from unisono.engine.totem.totempg import SendQueue
 from unisono.engine.totem.wire import (
     LENGTH_BYTES,
+    LOADED,
+    MAGIC,
     MCAST_START,
     ONE_PART,
     PART_START,
     PREFIX_BYTES,
     SINGLE_HEADER_BYTES,
     SINGLE_LAYOUT,
+    TOKEN_LAYOUT,
     TYPE_MCAST,
     TYPE_OFFSET,
+    TYPE_TOKEN,
+    VERSION,
     Ack,
     CommitToken,
     HoldCancel,
@@ -111,6 +116,7 @@ class Totem:
         "_visit",
         "try_fast_receive",
         "try_fast_send",
+        "try_fast_visit",
     )
 
     def __init__(
@@ -140,9 +146,10 @@ class Totem:
             reserved=reserved,
         )
         # Bind the fast paths directly to save a call per message.
-        fast_path = TotemFastPath(context, self._visit, self._delivery, self._ring.pause)
+        fast_path = TotemFastPath(context, self._visit, self._delivery, self._ring)
         self.try_fast_send = fast_path.try_fast_send
         self.try_fast_receive = fast_path.try_fast_receive
+        self.try_fast_visit = fast_path.try_fast_visit
 
     # -- driver interface --------------------------------------------------------------------------
 
@@ -472,21 +479,18 @@ class TotemFastPath:
     """Shortcuts through `Ordering`, `TokenHold` and `Delivery`; it has no state of its own.
 
     Most messages are small, agreed, and meet a ring with no gaps and empty queues. For those, one
-    function does everything that the general path would do, in about a tenth of the time. In any
-    other case it returns None without changing any state, and the caller falls back to the general
-    path.
+    function does everything that the general path would do, in a fraction of the time. In any other
+    case it declines without changing any state, and the caller falls back to the general path.
 
     The simulator checks that both paths produce the same effects and the same state.
     """
 
     __slots__ = (
         "_context", "_deadlines", "_delivery", "_effects", "_hold", "_ordering", "_pause",
-        "_sender",
+        "_ring", "_sender", "_visit",
     )  # fmt: skip
 
-    def __init__(
-        self, context: Context, visit: TokenVisit, delivery: Delivery, pause: PauseDetector
-    ) -> None:
+    def __init__(self, context: Context, visit: TokenVisit, delivery: Delivery, ring: Ring) -> None:
         self._context = context
         self._effects = context.effects
         self._deadlines = context.timers.deadlines
@@ -494,7 +498,9 @@ class TotemFastPath:
         self._delivery = delivery
         self._hold = visit.hold
         self._sender = visit.sender
-        self._pause = pause
+        self._visit = visit
+        self._ring = ring
+        self._pause = ring.pause
 
     def try_fast_send(self, group: bytes, payload: Buffer, now: Nanos) -> list[object] | None:
         """Send one agreed message immediately if the token is held here and nothing is queued.
@@ -534,29 +540,15 @@ class TotemFastPath:
             or seq_less(store.safe_point, store.safe_high)
         ):
             return None
-        context, ring = self._context, store.ring
-        me = context.me
-        seq = (last + 1) & SEQ_MASK
-        ordering.this_seqno = number = (ordering.this_seqno + 1) & SEQ_MASK
-        header = SINGLE_LAYOUT.pack(
-            MCAST_START, me, 0, me, seq, number, *ring, 0, 0, ONE_PART, length, 1, len(group)
-        )
-        datagram = b"".join((header, group, payload))
-        complete = [(group, payload)]
-        store.messages[seq] = Mcast(me, me, seq, number, ring, 0, False, datagram, complete)
-        store.aru = store.high = store.delivered = seq
-        token.seq = token.aru = ordering.last_seq = ordering.own_high = seq
+        message, delivered = self._originate(token, store, group, payload)
         token.fcc += 1
         flow.my_trc += 1
-        ordering.last_origin = me
-        ordering.seq_unchanged = hold.idle_rotations = 0
+        hold.idle_rotations = 0
         hold.sent = sent
-        ordering.sent_bytes += len(datagram)
         end = hold.held_since + hold.max_ns()
         self._deadlines[Timer.HOLD] = min(now + HOLD_INITIAL_NS, end)
-        context.counters["messages_sent"] += 1
-        delivered = Delivered(me, group, memoryview(payload), ring, Seq(seq))
-        return [delivered, SendAll([datagram]), Log(LogEvent.TOKEN_USED, seq, 1)]
+        used = Log(LogEvent.TOKEN_USED, token.seq, 1)
+        return [delivered, SendAll([bytes(message.datagram)]), used]
 
     def try_fast_receive(
         self, datagram: Buffer, _source: NodeId | None, now: Nanos
@@ -567,28 +559,139 @@ class TotemFastPath:
             The delivery that `receive` followed by `drain` would produce, or None if the caller
             must use `receive`.
         """
-        ordering, sender = self._ordering, self._sender
-        store, delivery = ordering.store, self._delivery
-        size = len(datagram)
+        if len(datagram) < SINGLE_HEADER_BYTES or datagram[TYPE_OFFSET] != TYPE_MCAST:
+            return None
+        store = self._ordering.store
         if (
-            size < SINGLE_HEADER_BYTES
-            or datagram[TYPE_OFFSET] != TYPE_MCAST
-            or not ordering.is_operational
-            or store is None
-            or self._hold.token is not None
-            or delivery.syncing
-            or delivery.waiting
+            store is None
             or self._effects
+            or not self._is_ready(now)
+            or (single := self._decode_single(datagram, store.ring)) is None
+        ):
+            return None
+        message, delivered = single
+        seq = message.seq
+        if (
+            not (seq - 1) & SEQ_MASK == store.aru == store.high == store.delivered
+            or (seq - store.released) & SEQ_MASK > STORED_MESSAGES_MAX
+        ):
+            return None
+        self._accept(message, store)
+        return delivered
+
+    def try_fast_visit(self, datagram: Buffer, now: Nanos) -> bool:
+        """Process the next token if no member lacks a message, and at most one is queued here.
+
+        Returns:
+            True if this has done what `receive` would, or False if the caller must use that.
+        """
+        ordering, visit = self._ordering, self._visit
+        store, flow, queue = ordering.store, ordering.flow, ordering.queue
+        if store is None or not TOKEN_LAYOUT.size <= len(datagram) <= TOKEN_BYTES_MAX:
+            return False
+        (
+            magic, version, kind, encapsulated, sender, target, seq, token_seq, aru, aru_addr, rep,
+            ring_seq, backlog, fcc, retrans_flg, requests,
+        ) = TOKEN_LAYOUT.unpack_from(datagram)  # fmt: skip
+        last_seq, last_aru, slices = (
+            ordering.last_seq,
+            ordering.last_aru,
+            ordering.retransmission.slices,
+        )
+        if (
+            (magic, version, kind) != (MAGIC, VERSION, TYPE_TOKEN)
+            or ring_seq != store.ring.seq
+            or rep != store.ring.rep
+            or token_seq != ordering.token_seq + len(ordering.members)
+            or not ordering.all_unisono
+            or ordering.is_leaving
+            or ordering.successor == self._context.me
+            or visit.batching.is_active
+            # Nothing is being repaired, and no safe message is waiting.
+            or requests
+            or aru != seq
+            or aru_addr
+            or store.delivered != store.high
+            or slices.unsent
+            or slices.received
+            or not store.safe_high == store.released <= store.safe_point
+            # No limit applies or is about to shrink, and the sequence numbers do not wrap around.
+            or backlog
+            or flow.my_pbl
+            or fcc >= flow.window
+            or self._sender.retransmits
+            or now >= ordering.congestion.expires_at
+            or not store.released <= last_aru <= store.delivered <= seq < SEQ_MASK
+            or seq - store.released > STORED_MESSAGES_MAX - 2 * flow.window
+            or not self._is_ready(now)
+        ):
+            return False
+        cargo: list[Mcast] = []
+        deliveries: list[Delivered] = []
+        end = TOKEN_LAYOUT.size
+        while encapsulated == LOADED and (start := end + LENGTH_BYTES) <= len(datagram):
+            end = start + datagram[end] + (datagram[end + 1] << 8)
+            single = self._decode_single(datagram[start:end], store.ring)
+            if single is None or single[0].seq != store.delivered + len(cargo) + 1:
+                return False
+            cargo.append(single[0])
+            deliveries.append(single[1])
+        if end != len(datagram) or seq != store.delivered + len(cargo):
+            return False
+        own = queue.pop_single(ordering.congestion.frame_bytes) if queue.bytes_waiting else None
+        if queue.bytes_waiting:
+            return False
+
+        token = Token(sender, store.ring, seq, token_seq, aru, aru_addr, 0, fcc, retrans_flg, [])
+        token.target, token.cargo = target, cargo
+        self._ring.renew(token, now)
+        visit.arrive(token, now)
+        for message in cargo:
+            self._accept(message, store)
+        is_shared, sent_bytes = seq != last_seq or ordering.was_loaded, ordering.sent_bytes
+        may_carry = ordering.is_taking_turns(token, store)
+        ordering.was_loaded, ordering.sent_bytes, ordering.had_unsafe = bool(cargo), 0, False
+        ordering.track_idle(token)
+        ordering.last_aru, store.safe_point = aru, last_aru
+        store.release(last_aru)
+        ordering.retransmission.reset(now)
+        new = []
+        if own is not None:
+            message, delivered = self._originate(token, store, *own)
+            new.append(message)
+            deliveries.append(delivered)
+        self._effects += Log(LogEvent.TOKEN_VISITED, token.seq, len(new)), *deliveries
+        token.fcc, flow.my_trc = max(0, token.fcc + len(new) - flow.my_trc), len(new)
+        if deliveries:
+            ordering.send(token, new, may_carry=may_carry)
+        ordering.token_seq, token.token_seq = token_seq, (token_seq + 1) & SEQ_MASK
+        visit.acks.prune(last_aru)
+        visit.batching.update(store, sent_bytes + ordering.sent_bytes, last_seq, seq)
+        self._deadlines[Timer.TOKEN] = now + self._context.settings.token_timeout_ns
+        self._sender.silent_since = now
+        self._hold.hold_or_forward(token, store, now, 0, is_shared=is_shared)
+        return True
+
+    def _is_ready(self, now: Nanos) -> bool:
+        """Return True if input is fresh, and can be delivered as soon as it is in order."""
+        return self._ordering.is_operational and not (
+            self._hold.token is not None
+            or self._delivery.syncing
+            or self._delivery.waiting
             or self._context.to_self
             or self._pause.is_flushing
             or self._pause.was_paused(now)
-        ):
+        )
+
+    def _decode_single(self, datagram: Buffer, ring: RingId) -> tuple[Mcast, Delivered] | None:
+        """Decode an mcast of `ring` that holds one whole agreed message, or return None."""
+        size = len(datagram)
+        if size < SINGLE_HEADER_BYTES:
             return None
         (
             start, origin, target, system_from, seq, number, rep, ring_seq, node_id, guarantee,
             packet, length, groups, name_bytes,
         ) = SINGLE_LAYOUT.unpack_from(datagram)  # fmt: skip
-        ring = store.ring
         name_end = SINGLE_HEADER_BYTES + name_bytes
         if (
             start != MCAST_START
@@ -599,20 +702,44 @@ class TotemFastPath:
             or groups != 1
             or length != size - PART_START
             or name_end > size
-            or not (seq - 1) & SEQ_MASK == store.aru == store.high == store.delivered
-            or (seq - store.released) & SEQ_MASK > STORED_MESSAGES_MAX
-            or origin in delivery.assembler.partial
+            or origin in self._delivery.assembler.partial
         ):
             return None
-        store.messages[seq] = Mcast(
+        message = Mcast(
             origin, system_from, seq, number, ring, 0, False, datagram, None, node_id, target
         )
-        store.aru = store.high = store.delivered = seq
+        group = bytes(datagram[SINGLE_HEADER_BYTES:name_end])
+        return message, Delivered(origin, group, memoryview(datagram)[name_end:], ring, seq)
+
+    def _accept(self, message: Mcast, store: SortQueue) -> None:
+        """Store another member's message, which is the next one, as delivered."""
+        sender, system_from = self._sender, message.system_from
+        store.messages[message.seq] = message
+        store.aru = store.high = store.delivered = message.seq
         self._context.counters["messages_received"] += 1
-        ordering.last_origin = system_from
+        self._ordering.last_origin = system_from
         if sender.wanted_by or sender.needed_by:
             sender.wanted_by.discard(system_from)
             sender.needed_by.discard(system_from)
-        view = memoryview(datagram)
-        group = bytes(view[SINGLE_HEADER_BYTES:name_end])
-        return Delivered(origin, group, view[name_end:], ring, Seq(seq))
+
+    def _originate(
+        self, token: Token, store: SortQueue, group: bytes, payload: Buffer
+    ) -> tuple[Mcast, Delivered]:
+        """Give an agreed message the next sequence number, and store it as delivered."""
+        ordering, me, ring = self._ordering, self._context.me, store.ring
+        seq = (token.seq + 1) & SEQ_MASK
+        ordering.this_seqno = number = (ordering.this_seqno + 1) & SEQ_MASK
+        length = PREFIX_BYTES + len(group) + len(payload)
+        header = SINGLE_LAYOUT.pack(
+            MCAST_START, me, 0, me, seq, number, *ring, 0, 0, ONE_PART, length, 1, len(group)
+        )
+        datagram = b"".join((header, group, payload))
+        message = Mcast(me, me, seq, number, ring, 0, False, datagram, [(group, payload)])
+        store.messages[seq] = message
+        store.aru = store.high = store.delivered = seq
+        token.seq = token.aru = ordering.last_seq = ordering.own_high = seq
+        ordering.last_origin = me
+        ordering.seq_unchanged = 0
+        ordering.sent_bytes += len(datagram)
+        self._context.counters["messages_sent"] += 1
+        return message, Delivered(me, group, memoryview(payload), ring, Seq(seq))

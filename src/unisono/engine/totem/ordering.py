@@ -231,10 +231,10 @@ class Ordering:
             that were retransmitted.
         """
         recovery, flow = self.recovery, self.flow
-        may_carry = self.may_carry and self._is_taking_turns(token, store)
+        may_carry = self.may_carry and self.is_taking_turns(token, store)
         self.was_loaded = bool(token.cargo)
         self.sent_bytes = resent = 0
-        self._track_idle(token)
+        self.track_idle(token)
         if seq_less(token.seq, store.high):
             store.discard_above(token.seq)  # free the sequence numbers that we are about to assign
         # A member that the token has yet to reach may still lower the aru. The minimum over two
@@ -262,7 +262,7 @@ class Ordering:
         if recovery is None:
             self._delivery.deliver(store)  # serve local clients first, since sending is slower
         if messages or token.cargo:
-            self._send(token, messages, may_carry=may_carry)
+            self.send(token, messages, may_carry=may_carry)
         self.token_seq = token.token_seq
         token.token_seq = seq_add(token.token_seq, 1)
         if recovery is None:
@@ -274,7 +274,7 @@ class Ordering:
             return Input.RECOVERY_STUCK, resent
         return Input.RECOVERED if recovery.on_token(token) else None, resent
 
-    def _is_taking_turns(self, token: Token, store: SortQueue) -> bool:
+    def is_taking_turns(self, token: Token, store: SortQueue) -> bool:
         """Return True if this node and others keep sending, so that the token keeps rotating.
 
         What follows a safe message is typically a replica's reply, for which a multicast is faster.
@@ -285,7 +285,7 @@ class Ordering:
             return True
         return self.sent_bytes > 0 and store.safe_high == store.released
 
-    def _send(self, token: Token, new: list[Mcast], *, may_carry: bool) -> None:
+    def send(self, token: Token, new: list[Mcast], *, may_carry: bool) -> None:
         """Add new messages to the token's cargo, or multicast them along with that cargo.
 
         While members take turns, the token is about to visit them all, and carrying a message saves
@@ -307,7 +307,8 @@ class Ordering:
             token.cargo = ()
             self._effects.append(SendAll([bytes(message.datagram) for message in messages]))
 
-    def _track_idle(self, token: Token) -> None:
+    def track_idle(self, token: Token) -> None:
+        """Count the visits without a new message, and clear stale flow control shares."""
         flow = self.flow
         if self.seq_unchanged >= FLOW_SETTLED_VISITS and (not token.rtr or token.fcc > flow.window):
             # Nothing was sent for several rotations, so any remaining count is stale or forged.
@@ -533,8 +534,12 @@ class Retransmission:
         self._other_servers, self._passes = size - 2, {}
         self.slices = Slices(self._context)
         self._may_slice = may_slice
-        self._miss_counts = {}
-        self._last_requests = {}
+        self.reset(now)
+
+    def reset(self, now: Nanos) -> None:
+        """Record that no message is missing."""
+        self._miss_counts.clear()
+        self._last_requests.clear()
         self._fail_count = 0
         self._fail_since = now
 

@@ -72,8 +72,8 @@ class TokenVisit:
     """Handles the token, multicasts, hold cancels and acknowledgements of the current ring."""
 
     __slots__ = (
-        "_acks", "_context", "_deadlines", "_delivery", "_last_visit_at", "_ring_start",
-        "_rotation_ns", "batching", "hold", "ordering", "sender",
+        "_context", "_deadlines", "_delivery", "_last_visit_at", "_ring_start",
+        "_rotation_ns", "acks", "batching", "hold", "ordering", "sender",
     )  # fmt: skip
 
     def __init__(self, context: Context, delivery: Delivery, store: SortQueue) -> None:
@@ -83,9 +83,9 @@ class TokenVisit:
         self.ordering = ordering = Ordering(context, delivery, store)
         self.sender = TokenSender(context, ordering)
         self.batching = Batching(context, ordering)
-        self._acks = Acknowledgements(context, ordering, delivery)
+        self.acks = Acknowledgements(context, ordering, delivery)
         self.hold = TokenHold(
-            context, ordering, delivery, sender=self.sender, acks=self._acks, batching=self.batching
+            context, ordering, delivery, sender=self.sender, acks=self.acks, batching=self.batching
         )
         self._last_visit_at = 0
         self._rotation_ns = 0
@@ -100,7 +100,7 @@ class TokenVisit:
         self._ring_start = now, self._context.counters["token_visits"]
         self.ordering.begin(members, recovery, now)
         self.sender.begin()
-        self._acks.begin()
+        self.acks.begin()
         self._rotation_ns = 0
         self.hold.idle_rotations = 0
         self.batching.is_active = False
@@ -140,19 +140,25 @@ class TokenVisit:
             and self.batching.try_delay(token, self._last_visit_at, now)
         )
 
-    def on_token(self, token: Token, now: Nanos) -> Input | None:
-        """Process the next token, and return the input for the membership protocol, if any."""
-        ordering, sender, acks = self.ordering, self.sender, self._acks
-        store = ordering.store
-        assert store is not None, "token accepted while the ring has no message store"
+    def arrive(self, token: Token, now: Nanos) -> None:
+        """Account for the rotation that has just ended."""
+        ordering, sender, acks = self.ordering, self.sender, self.acks
         self._context.counters["token_visits"] += 1
         sender.on_token(now - self._last_visit_at)
         if ordering.sent_bytes:
             self._rotation_ns = now - sender.forwarded_at
         self._last_visit_at = now
         acks.is_requested = acks.is_token_held = False
-        last_seq, arrival_seq, sent_bytes = ordering.last_seq, token.seq, ordering.sent_bytes
+        sent_bytes = ordering.sent_bytes
         ordering.congestion.on_token(token, ordering.own_high, sent_bytes, self._rotation_ns, now)
+
+    def on_token(self, token: Token, now: Nanos) -> Input | None:
+        """Process the next token, and return the input for the membership protocol, if any."""
+        ordering, sender, acks = self.ordering, self.sender, self.acks
+        store = ordering.store
+        assert store is not None, "token accepted while the ring has no message store"
+        self.arrive(token, now)
+        last_seq, arrival_seq, sent_bytes = ordering.last_seq, token.seq, ordering.sent_bytes
         for message in token.cargo:
             self._store(message, store)
         is_shared = arrival_seq != last_seq or ordering.was_loaded
@@ -200,7 +206,7 @@ class TokenVisit:
             return
         if ordering.is_optimized:
             due = sender.forwarded_at + self._request_delay_ns()
-            if now < due and not self._acks.is_token_held:
+            if now < due and not self.acks.is_token_held:
                 self._deadlines[Timer.TOKEN_REQUEST] = due
                 return
         elif (
@@ -243,7 +249,7 @@ class TokenVisit:
             return
         if self._store(message, store) and ordering.is_operational:
             if message.guarantee == SAFE_WITH_ACKS and not seq_less(store.aru, message.seq):
-                self._acks.acknowledge(message, store)
+                self.acks.acknowledge(message, store)
             self._delivery.deliver(store)
             if store.aru != store.high and ordering.is_optimized and not sender.is_requested:
                 # An earlier message is lost or late, and only the token can request it.
@@ -306,7 +312,7 @@ class TokenVisit:
     def on_ack(self, ack: Ack, now: Nanos) -> None:
         """Handle another member's acknowledgement, extending the hold if it made messages safe."""
         store = self.ordering.store
-        if store is not None and self._acks.receive(ack, store) and self.hold.token is not None:
+        if store is not None and self.acks.receive(ack, store) and self.hold.token is not None:
             self.hold.extend(store, now)
 
 
@@ -322,6 +328,7 @@ class TokenSender:
         forwarded_at: When the regular token last left this node.
         forms_quickly: Whether the commit token has passed no Corosync member. Such a member would
             take an early copy for the sign to start the ring.
+        retransmits: How often the token has been retransmitted since the last visit.
         is_requested: Whether this node has sent a hold cancel since the last visit.
         wanted_by: Members that have requested the token since we last forwarded it, and have not
             sent a message since.
@@ -330,9 +337,9 @@ class TokenSender:
     """
 
     __slots__ = (
-        "_context", "_deadlines", "_last_sent", "_must_return", "_ordering", "_retransmits",
+        "_context", "_deadlines", "_last_sent", "_must_return", "_ordering",
         "_rotations", "_timeout_ns", "forms_quickly", "forwarded_at", "is_requested", "needed_by",
-        "silent_since", "wanted_by",
+        "retransmits", "silent_since", "wanted_by",
     )  # fmt: skip
 
     def __init__(self, context: Context, ordering: Ordering) -> None:
@@ -344,7 +351,7 @@ class TokenSender:
         """Whether the token cannot be held elsewhere until it has visited this node again."""
         self._timeout_ns = RETRANSMIT_MIN_NS
         """The retransmit timeout while the token is needed; at least two rotations."""
-        self._retransmits = 0
+        self.retransmits = 0
         self._rotations: deque[int] = deque(maxlen=ROTATIONS_KEPT)
         self.silent_since = 0
         """When the token was last received or sent, or became needed."""
@@ -371,11 +378,11 @@ class TokenSender:
         """
         self._rotations.append(rotation_ns)
         timeout = self._timeout_ns
-        if self._retransmits:
+        if self.retransmits:
             self._ordering.congestion.on_token_retransmitted(self._ordering.sent_bytes)
             timeout = max(timeout, min(timeout * 3 // 2, 2 * min(self._rotations)))
         self._timeout_ns = max(RETRANSMIT_MIN_NS, min(timeout, 2 * rotation_ns))
-        self._retransmits = 0
+        self.retransmits = 0
         self.is_requested = False
         self._deadlines[Timer.TOKEN_REQUEST] = NEVER
 
@@ -410,7 +417,7 @@ class TokenSender:
         if now < (due := self.silent_since + self._retransmit_after_ns()):
             self._deadlines[Timer.RETRANSMIT] = due
         else:
-            self._retransmits += 1
+            self.retransmits += 1
             self.retransmit(now)
 
     def retransmit(self, now: Nanos) -> None:
@@ -453,7 +460,7 @@ class TokenSender:
         """
         settings, ordering = self._context.settings, self._ordering
         if self.is_needed():
-            doublings = self._retransmits // RETRANSMITS_PER_DOUBLING
+            doublings = self.retransmits // RETRANSMITS_PER_DOUBLING
             return min(self._timeout_ns << doublings, settings.token_retransmit_ns)
         is_forming = not ordering.is_operational or (
             ordering.syncing and ordering.seq_unchanged < settings.seqno_unchanged_const

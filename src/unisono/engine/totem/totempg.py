@@ -118,6 +118,17 @@ class SendQueue:
         other.bytes_waiting = 0
         other.restart_partial()
 
+    def pop_single(self, bytes_max: int) -> tuple[bytes, Buffer] | None:
+        """Remove the only message if it is agreed and fits, and return its group and payload."""
+        if len(self._messages) != 1 or self._offset:
+            return None
+        message = self._messages[0]
+        if message.safe or message.length > min(bytes_max - LENGTH_BYTES, self.part_bytes_max):
+            return None
+        self._messages.clear()
+        self.bytes_waiting = 0
+        return message.group, message.payload
+
     def next_packet(self, bytes_max: int = SEND_QUEUE_BYTES_MAX) -> Packet | None:
         """Build the next packet, of up to `bytes_max`, or return None if the queue is empty.
 
