@@ -32,6 +32,7 @@ from unisono.engine.config.settings import Failover, KnetSettings, QuorumSetting
 from unisono.engine.daemon import nodelist_check
 from unisono.engine.diagnosis import exchange
 from unisono.engine.diagnosis.history import Incident, Subject
+from unisono.engine.limits import TOKEN_BYTES_MAX
 from unisono.engine.net.health import reports as health
 from unisono.engine.net.knet import wire as knet
 from unisono.engine.net.links.events import Topic
@@ -163,6 +164,11 @@ def describe_store_vote() -> Iterator[str]:
     yield f"health report: {health.encode_report(health.Envelope(ONE, 2, 3, report)).hex()}"
 
 
+def describe_token_rules() -> Iterator[str]:
+    """Describe what members expect of each other from ring level 4, which changes no layout."""
+    yield f"token bytes: {TOKEN_BYTES_MAX}"
+
+
 def describe_ring_protocol() -> Iterator[str]:
     yield from _hex(_ring_messages() | _transport_packets() | _control_messages())
     yield from _fingerprints()
@@ -255,6 +261,7 @@ Describe = Callable[[], Iterator[str]]
 LAYOUTS: dict[str, Describe] = {
     "ring-level-2.txt": describe_ring_protocol,
     "ring-level-3.txt": describe_store_vote,
+    "ring-level-4.txt": describe_token_rules,
     f"stream-level-{stream.STREAM_LEVELS.high}.txt": describe_stream_protocol,
     f"blackbox-{dump.VERSION}-dump-{dump.VERSION}.txt": describe_blackbox,
 }

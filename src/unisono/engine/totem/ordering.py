@@ -86,9 +86,9 @@ class Ordering:
     __slots__ = (
         "_context", "_delivery", "_effects", "all_unisono", "congestion", "flow", "had_unsafe",
         "is_leaving", "is_operational", "is_optimized", "last_aru", "last_origin", "last_seq",
-        "may_carry", "members", "own_high", "queue", "recovery", "retransmission", "sent_bytes",
-        "seq_unchanged", "store", "successor", "sync_queue", "syncing", "this_seqno", "token_seq",
-        "was_loaded",
+        "level", "may_carry", "members", "own_high", "queue", "recovery", "retransmission",
+        "sent_bytes", "seq_unchanged", "store", "successor", "sync_queue", "syncing", "this_seqno",
+        "token_seq", "was_loaded",
     )  # fmt: skip
 
     def __init__(self, context: Context, delivery: Delivery, store: SortQueue) -> None:
@@ -106,6 +106,8 @@ class Ordering:
         self.is_operational = False
         self.is_leaving = False
         self.all_unisono = False
+        self.level = 0
+        """The ring's level, which is 0 until the services are in sync."""
         self.is_optimized = False
         self.may_carry = self.was_loaded = False
         self.successor = context.me
@@ -140,6 +142,7 @@ class Ordering:
         self.retransmission.begin(len(members), now, may_slice=recovery.may_slice)
         self.flow.my_trc = self.flow.my_pbl = 0
         self._set_all_unisono(all_unisono=False)
+        self.level = 0
 
     def begin_sync(self) -> None:
         """End recovery and start sending from the sync queue."""
@@ -153,7 +156,7 @@ class Ordering:
         # Ordinary messages submitted during sync go after those that were queued before it.
         self.queue.append_from(self.sync_queue)
         self._set_all_unisono(all_unisono=result.all_unisono)
-        self.may_carry = result.all_unisono
+        self.may_carry, self.level = result.all_unisono, result.level
         if result.all_unisono:
             # New members missed the first fragments, so resend the whole message. Corosync members
             # expect the remaining fragments instead, which new members drop.

@@ -11,7 +11,7 @@ from unisono._base.ids import Buffer
 from unisono._base.levels import Levels, clean_release, common, describe_mismatch
 from unisono._base.version import VERSION
 
-RING_LEVELS: Final = Levels(2, 3)
+RING_LEVELS: Final = Levels(2, 4)
 """The levels of everything that nodes send to each other, beyond what Corosync defines."""
 STORE_VOTE_LEVEL: Final = 3
 """The level from which daemons consider the store's voters when they choose the ring."""
