@@ -111,7 +111,7 @@ the message. Both use Corosync's own libcpg over shared memory, and the daemons 
    {engine/totem/ordering.py Ordering.visit}. There, {engine/totem/ordering.py Ordering.originate}
    packs the queued messages and gives each packet the token's next sequence number, which is its
    place in the total order. Node 1 delivers it to its own clients as in steps 8 and 9.
-   {engine/totem/ordering.py Ordering._send} then emits a `SendAll` effect or, while several members
+   {engine/totem/ordering.py Ordering.send} then emits a `SendAll` effect or, while several members
    take turns, lets the token carry a small packet. If the token is already held here,
    {engine/totem/token_visit.py TokenHold.send_queued} sends without waiting for a visit.
 6. **It crosses the network.** {engine/driver/driver.py NodeDriver._send_all} calls
@@ -146,6 +146,9 @@ the message to the general path. The other node cannot tell which path was taken
 * **Receiving** branches off at the end of step 6, and replaces step 7.
   {engine/totem/machine.py TotemFastPath.try_fast_receive} takes a packet that is the next in order
   and holds one whole agreed message.
+* **The token's visit** has {engine/totem/machine.py TotemFastPath.try_fast_visit}, which delivers
+  what the token carries, sends a queued message and passes the token on. It needs a ring without
+  Corosync members, no missing or unconfirmed safe message, and at most one message in the queue.
 * **The transport** has its own pair within step 6, for a datagram that needs no fragmentation:
   {engine/net/ust/machine.py SecureTransport.try_fast_send} and {engine/net/ust/machine.py
   SecureTransport.try_fast_receive}.
