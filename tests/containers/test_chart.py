@@ -63,14 +63,14 @@ def test_chart_passes_lint_and_pod_security(values: str) -> None:
     assert lint.returncode == 0, lint.stdout + lint.stderr
     resources = render(values)
     pods = [pod for each in resources for pod in find_pods(each)]
-    workloads = {"StatefulSet", "Deployment", "Job", "CronJob"}
+    workloads = {"StatefulSet", "Deployment", "ReplicaSet", "Job", "CronJob"}
     assert len(pods) == sum(each["kind"] in workloads for each in resources) >= 2
     for pod in pods:
         assert not {"hostNetwork", "hostPID", "hostIPC", "initContainers"} & pod.keys()
         assert pod["securityContext"]["runAsNonRoot"]
         assert pod["securityContext"].get("runAsUser") != 0
         assert pod["securityContext"]["seccompProfile"] == {"type": "RuntimeDefault"}
-        assert all(volume.keys() & RESTRICTED_VOLUMES for volume in pod["volumes"])
+        assert all(volume.keys() & RESTRICTED_VOLUMES for volume in pod.get("volumes", ()))
         for container in pod["containers"]:
             assert container["securityContext"] == {
                 "allowPrivilegeEscalation": False,
@@ -123,6 +123,24 @@ def test_limit_for_a_node_does_not_depend_on_the_others(values: str, limits: lis
 
 
 @pytest.mark.long
+def test_placeholders_need_the_same_room_as_members() -> None:
+    specs = {each["kind"]: each.get("spec") for each in render(EVERYTHING)}
+    member, placeholder = (specs[x]["template"]["spec"] for x in ("StatefulSet", "ReplicaSet"))
+    assert specs["ReplicaSet"]["replicas"] == 0
+    assert placeholder["nodeSelector"] == member["nodeSelector"]
+    assert placeholder["containers"][0]["resources"] == member["containers"][0]["resources"]
+    limit = member["topologySpreadConstraints"][0]
+    key = "app.kubernetes.io/component"
+    own = specs["ReplicaSet"]["template"]["metadata"]["labels"][key]
+    components = [limit["labelSelector"]["matchLabels"].pop(key), own]
+    assert components == ["member", "placeholder"]
+    limit["labelSelector"]["matchExpressions"] = [
+        {"key": key, "operator": "In", "values": components}
+    ]
+    assert placeholder["topologySpreadConstraints"] == [limit]
+
+
+@pytest.mark.long
 def test_digest_changes_only_with_the_pod_template() -> None:
     digests = []
     for values in ("", "clients.web={--admin},backup.schedule=@daily", "replicas=5", "env.A=b"):
@@ -145,6 +163,7 @@ def test_hook_can_run_before_the_release_exists(script: str, first: int, last: i
                 continue
             hooks[each["kind"]] = each
             weights[each["kind"]] = int(annotations.get("helm.sh/hook-weight", 0))
+    assert weights.pop("ReplicaSet", None) == (first if script == "check" else None)
     assert weights == {
         "ConfigMap": first,
         "ServiceAccount": first,
@@ -161,8 +180,8 @@ def test_hook_can_run_before_the_release_exists(script: str, first: int, last: i
 
 @pytest.mark.long
 def test_rendering_without_a_cluster_generates_no_key() -> None:
-    secrets = [each["metadata"]["name"] for each in render() if each["kind"] == "Secret"]
-    assert secrets == ["shop-client-app"]
+    """Nor any other Secret: `helm status --output json` prints their live state."""
+    assert not [each for each in render() if each["kind"] == "Secret"]
 
 
 @pytest.mark.long
@@ -291,6 +310,53 @@ def test_check_blocks_only_restarts_that_do_harm(
         patch.setattr(check, "read_metrics", lambda _: {"ready": 1, **metrics})
         with pytest.raises(SystemExit, match=reason) if reason else nullcontext():
             check.main("shop", 3, per_node, "same")
+
+
+@in_one_test(
+    ("members", "per_node", "room", "is_running", "scaled", "reason"),
+    [
+        ("+++", 2, 2, True, [2, 0], ""),
+        ("+++", 2, 1, True, [2, 0], "room for only 1 of 2"),
+        ("++-", 2, 2, True, [3, 0], "room for only 2 of 3"),
+        ("+++", 5, 0, True, [], ""),
+        ("++++v", 2, 0, True, [], ""),
+        ("++++-", 2, 0, True, [], "shop-4 has no volume"),
+        ("++++-", 5, 0, True, [], ""),
+        ("++++-", 2, 0, False, [], ""),
+        ("+++++--", 2, 0, True, [], ""),
+    ],
+)
+def test_check_lets_no_member_wait_for_the_place_of_another(
+    members: str, per_node: int, room: int, is_running: bool, scaled: list[int], reason: str
+) -> None:
+    """Five members are wanted. A "v" has a volume but no node, and a "-" has neither."""
+    check, counts = load("check"), []
+    status = {"containerStatuses": [{"state": {"running": {}}, "started": True, "ready": True}]}
+
+    def call_api(resource: str, body: Any = None) -> Any:
+        if body:
+            return counts.append(body["spec"]["replicas"])
+        if resource.startswith("statefulsets"):
+            return {"items": [{"metadata": {"annotations": {"unisono/replicas": len(members)}}}]}
+        if resource.endswith("placeholder"):
+            specs = [{"nodeName": "a"} if each < room else {} for each in range(counts[-1])]
+        elif resource.startswith("pods"):
+            specs = [{"nodeName": f"n{i}"} if x == "+" else {} for i, x in enumerate(members)]
+        else:
+            specs = [{} if each == "-" else {"volumeName": "a"} for each in members]
+        items = (
+            {"metadata": {"name": f"shop-{ordinal}"}, "spec": spec, "status": status}
+            for ordinal, spec in enumerate(specs)
+        )
+        return {"items": [*items]}
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(check, "ROOM_SECONDS", 0)
+        patch.setattr(check, "call_api", call_api)
+        patch.setattr(check, "read_voters", lambda *_: {0: True} if is_running else {})
+        with pytest.raises(SystemExit, match=reason) if reason else nullcontext():
+            check.main("shop", 5, per_node, "new")
+    assert counts == scaled
 
 
 @pytest.mark.parametrize(

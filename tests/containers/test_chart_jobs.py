@@ -6,6 +6,7 @@ import runpy
 import ssl
 import subprocess
 import sys
+from base64 import b64decode
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -26,11 +27,13 @@ pytestmark = pytest.mark.long
 
 
 class Api(HTTPServer):
-    """The Secrets of a namespace, and the names of the clusters that have volumes in it."""
+    """The Secrets and ConfigMaps of a namespace, and the clusters that have volumes in it."""
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), Handler)
         self.secrets: dict[str, dict[str, str]] = {}
+        self.metadata: dict[str, dict[str, Any]] = {}
+        self.maps: dict[str, dict[str, str]] = {}
         self.volumes: list[str] = []
 
 
@@ -38,6 +41,10 @@ class Handler(BaseHTTPRequestHandler):
     server: Api
 
     def do_GET(self) -> None:
+        if name := self.path.partition("/shop/configmaps/")[2]:
+            data = self.server.maps.get(name)
+            self._answer(200 if data else 404, metadata={"uid": "7"}, data=data)
+            return
         assert "/shop/persistentvolumeclaims?" in self.path
         self._answer(200, items=[x for x in self.server.volumes if f"instance={x}," in self.path])
 
@@ -47,9 +54,13 @@ class Handler(BaseHTTPRequestHandler):
         self._answer(201 if stored is secret["stringData"] else 409)
 
     def do_PATCH(self) -> None:
-        name, patch = self.path.rpartition("/")[2], self._read("application/merge-patch+json")
-        self.server.secrets.get(name, {}).update(patch["stringData"])
-        self._answer(200 if name in self.server.secrets else 404)
+        secret = self._read("application/apply-patch+yaml")
+        name = secret["metadata"]["name"]
+        assert f"/shop/secrets/{name}?" in self.path
+        data = {key: b64decode(value).decode() for key, value in secret["data"].items()}
+        self.server.secrets.setdefault(name, {}).update(data)
+        self.server.metadata[name] = secret["metadata"]
+        self._answer(200)
 
     def _read(self, kind: str) -> Any:
         assert self.headers["Content-Type"] == kind
@@ -135,9 +146,14 @@ def test_renewal_needs_no_member_but_stops_at_a_refused_key(
     api: Api, store: MemberCluster, common: Any, tmp_path: Path
 ) -> None:
     command = find_command("CronJob", "shop-credentials", "clients.absent={--admin}")
-    secret = api.secrets["shop-client-app"] = {}
+    name = "shop-client-app"
+    (api.maps[name],) = (each["data"] for each in render() if each["metadata"]["name"] == name)
     with pytest.raises(SystemExit, match=r"absent: .*404"):
         run(command, store.url)
+    secret = api.secrets[name]
+    assert secret.pop("url") == command[-1]
+    owner = {"apiVersion": "v1", "kind": "ConfigMap", "name": name, "uid": "7"}
+    assert api.metadata[name]["ownerReferences"] == [owner]
     file = tmp_path / "app.pem"
     file.touch(0o600)
     file.write_text(secret.pop("credentials.pem"))
@@ -151,9 +167,10 @@ def test_renewal_needs_no_member_but_stops_at_a_refused_key(
 
     store.kill(0)
     common.CONNECT_SECONDS = 0.1
+    api.maps[name]["owner"] = "Helm"
     with pytest.raises(SystemExit, match="absent"):
         run(command, store.url)
-    assert secret["credentials.pem"]
+    assert secret["credentials.pem"] and api.metadata[name] == {"name": name}
 
 
 def test_backup_uses_credentials_for_a_single_use_and_a_day(

@@ -83,6 +83,7 @@ def test_labels_annotations_and_limits_reach_every_pod() -> None:
     small = {"cpu": 1, "memory": "256Mi"}
     assert limits == dict.fromkeys(("keygen", "check", "credentials", "backups"), small) | {
         "member": {"cpu": 2, "memory": "512Mi"},
+        "placeholder": {"cpu": 2, "memory": "512Mi"},
         "backup": {"cpu": 2, "memory": "1Gi"},
     }
     # An upgrade cannot change these.
@@ -141,7 +142,28 @@ def test_installed_cluster_keeps_its_name(tmp_path: Path) -> None:
     assert renamed.returncode and "set fullnameOverride=shop" in renamed.stderr
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="Helm owns the clients' Secrets")
-def test_helm_status_cannot_show_credentials() -> None:
-    """With `--output json`, Helm prints the live state of every resource that is not a hook."""
-    assert not [each for each in render() if each["kind"] == "Secret"]
+@pytest.mark.parametrize(("policy", "owner"), [("", "Helm"), ("keep", "ConfigMap")])
+def test_secret_of_an_older_release_stays_in_it_until_it_is_kept(
+    policy: str, owner: str, tmp_path: Path
+) -> None:
+    """Helm would otherwise delete it. A constant stands in for `lookup`."""
+    chart = Path(shutil.copytree(CHART, tmp_path / "unisono"))
+    annotations = {"meta.helm.sh/release-name": "shop", "helm.sh/resource-policy": policy}
+    found = json.dumps({"metadata": {"annotations": annotations}})
+    clients = chart / "templates" / "clients.yaml"
+    lookup = 'lookup "v1" "Secret" $.Release.Namespace $secret'
+    clients.write_text(clients.read_text().replace(lookup, f"fromJson `{found}`"))
+    kinds = {
+        x["kind"]: x for x in render(chart=chart) if x["metadata"]["name"] == "shop-client-app"
+    }
+    assert kinds["ConfigMap"]["data"]["owner"] == owner
+    assert ("Secret" in kinds) == (owner == "Helm")
+
+
+def test_credentials_do_not_wait_for_the_pods_of_a_parent() -> None:
+    """Helm runs a hook only after `--wait`, so an ordinary job must do the same."""
+    jobs = [x for x in render() if x["kind"] == "Job" and "credentials" in x["metadata"]["name"]]
+    ordinary, hook = jobs
+    assert "annotations" not in ordinary["metadata"]
+    assert ordinary["spec"]["template"] == hook["spec"]["template"]
+    assert ordinary["metadata"]["name"] not in {x["metadata"]["name"] for x in render("user=7")}

@@ -143,6 +143,8 @@ def test_members_keep_their_nodes_from_the_previous_release(box: Sandbox) -> Non
             shop.run(*procedure("Upgrade"))
             shop.run(procedure("Grow and shrink")[0].replace("replicas=3", "replicas=5"))
             shop.wait_for_voters(5)
+            shop.run(*procedure("Upgrade", 1))
+            assert "credentials.pem:" not in shop.run("helm status shop -o yaml")
             assert shop.run(read_key) == key and nodes.items() < shop.nodes().items()
             (emptiest, _), (crowded, count) = Counter(shop.nodes().values()).most_common()[::-2]
             assert count == 2
@@ -200,6 +202,7 @@ def test_dependency_runs_under_a_quota_and_prints_no_key(box: Sandbox) -> None:
             "helm get all web", "helm upgrade web web --reuse-values --dry-run=server"
         )
         assert key not in printed and b64decode(key).decode().strip() not in printed
+        assert "credentials.pem:" not in web.run("helm status web -o yaml")
 
 
 def test_scheduled_backup_is_restored_into_an_empty_namespace(box: Sandbox) -> None:
@@ -257,8 +260,10 @@ def test_two_lost_volumes_are_recovered_once(shop: Release) -> None:
     shop.retry("kubectl exec shop-2 -- unisono admin ready --live")
     assert "no majority" in shop.fail("kubectl exec shop-1 -- unisono admin status")
 
-    backup, request, restart = procedure("Recover from two lost volumes")
-    shop.run(backup, request, restart)
+    read_uid = "kubectl get pod shop-1 -o jsonpath={.metadata.uid}"
+    survivor = shop.run(read_uid)
+    shop.run(*procedure("Recover from two lost volumes"))
+    assert shop.run(read_uid) == survivor, "an empty member could have taken its node"
     shop.wait_for_voters(3)
     assert earlier <= shop.stored("survivor.backup") <= shop.stored()
     forced = shop.status()["cluster"]

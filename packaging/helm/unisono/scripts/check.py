@@ -6,6 +6,7 @@ may have, and TEMPLATE is the digest of their pod template.
 
 import re
 import sys
+import time
 from collections.abc import Mapping, Set
 from typing import Any, Final, Literal, TypeAlias
 
@@ -15,6 +16,8 @@ ADVICE: Final = (
     "Helm's --no-hooks skips this check. If this was a rollback, Helm refuses upgrades until you "
     "roll back to the last revision that `helm history` shows as deployed."
 )
+ROOM_SECONDS: Final = 120
+"""Enough for an autoscaler to add a node, and within Helm's default timeout."""
 State: TypeAlias = Literal["ready", "starting", "down"]
 """A pod is "starting" from the moment it has a node until its start-up probe has got it a vote."""
 
@@ -60,6 +63,58 @@ def explain_crowding(release: str, wanted: int, per_node: int, nodes: Mapping[in
     return ""
 
 
+def explain_waiting(release: str, unplaced: Set[int]) -> str:
+    """Return why a restarting member could lose its place on its node, or "" if none could.
+
+    The scheduler's limit counts pods, not volumes. A member that has neither a node nor a volume
+    therefore takes the first place that a restart frees, and keeps it.
+    """
+    claims = list_component("persistentvolumeclaims", release, "member")
+    bound = {read_ordinal(each) for each in claims if each["spec"].get("volumeName")}
+    if waiting := unplaced - bound:
+        return (
+            f"{release}-{min(waiting)} has no volume, and would take the node of a member that "
+            "restarts. Add a node for it first, or set spread=ScheduleAnyway"
+        )
+    return ""
+
+
+def explain_growth(release: str, count: int) -> str:
+    """Return why `count` more members would not all get a node, or "" if they would.
+
+    Only the scheduler knows, so this has it place pods with the members' requirements.
+    """
+    scale = f"replicasets/{release}-check/scale"
+    deadline = time.monotonic() + ROOM_SECONDS
+    call_api(scale, {"spec": {"replicas": count}})
+    try:
+        while True:
+            pods = list_component("pods", release, "placeholder")
+            live = (each for each in pods if "deletionTimestamp" not in each["metadata"])
+            if (placed := sum("nodeName" in each["spec"] for each in live)) >= count:
+                return ""
+            if time.monotonic() >= deadline:
+                return (
+                    f"there is room for only {placed} of {count} more members. One that waits "
+                    "would take the node of a member that restarts. Add nodes first, or set "
+                    "spread=ScheduleAnyway"
+                )
+            time.sleep(1)
+    finally:
+        call_api(scale, {"spec": {"replicas": 0}})
+
+
+def list_component(resource: str, release: str, component: str) -> list[dict[str, Any]]:
+    """Return the pods or claims of a component in the API's format."""
+    selector = f"app.kubernetes.io/instance={release},app.kubernetes.io/component={component}"
+    return call_api(f"{resource}?labelSelector={selector}")["items"]
+
+
+def read_ordinal(resource: Mapping[str, Any]) -> int:
+    """Return the number of the member to which a pod or a claim belongs."""
+    return int(resource["metadata"]["name"].rpartition("-")[2])
+
+
 def read_state(pod: Mapping[str, Any]) -> State:
     """Return the state of a pod in the API's format."""
     container = (pod["status"].get("containerStatuses") or [{}])[0]
@@ -88,33 +143,35 @@ def read_voters(release: str, pods: Mapping[int, State]) -> dict[int, bool]:
     return voters
 
 
-def read_template(release: str) -> str | None:
-    """Return the digest of the pod template that is in use, or None if none is recorded."""
+def read_annotations(release: str) -> dict[str, str]:
+    """Return the StatefulSet's annotations, or none before the installation."""
     found = call_api(f"statefulsets?fieldSelector=metadata.name={release}")
-    annotations = (each["metadata"].get("annotations", {}) for each in found["items"])
-    return next(annotations, {}).get("unisono/template")
+    return next((each["metadata"].get("annotations", {}) for each in found["items"]), {})
 
 
 def main(release: str, wanted: int, per_node: int = 1, template: str = "") -> None:
     """Exit with the reason if the change is unsafe."""
+    installed = read_annotations(release)
     # The template lists the peers, so with the same one, no pod is added, stopped or restarted.
-    if read_template(release) == template:
+    if installed.get("unisono/template") == template:
         return
-    selector = f"app.kubernetes.io/instance={release},app.kubernetes.io/component=member"
-    found = {
-        int(pod["metadata"]["name"].rpartition("-")[2]): pod
-        for pod in call_api(f"pods?labelSelector={selector}")["items"]
-    }
+    found = {read_ordinal(pod): pod for pod in list_component("pods", release, "member")}
     pods = {ordinal: read_state(pod) for ordinal, pod in found.items()}
     nodes = {each: node for each, pod in found.items() if (node := pod["spec"].get("nodeName"))}
     voters = read_voters(release, pods)
     # The members notice a dead node at once, whereas Kubernetes takes about a minute.
     pods |= {each: "down" for each in pods if not voters.get(each, True)}
-    if problem := (
+    problem = (
         explain_crowding(release, wanted, per_node, nodes)
         or explain_shrink(release, wanted, pods, voters.keys())
         or explain_restart(release, wanted, pods)
-    ):
+    )
+    if not problem and per_node < wanted and (unplaced := {*range(wanted)} - nodes.keys()):
+        if wanted > int(installed.get("unisono/replicas", wanted)):
+            problem = explain_growth(release, len(unplaced))
+        elif voters:  # a cluster that does not run may need this very change
+            problem = explain_waiting(release, unplaced)
+    if problem:
         sys.exit(f"Refusing this change, because {problem}\n{ADVICE}")
 
 

@@ -19,18 +19,22 @@ CONNECT_SECONDS: Final = 20
 """Enough to get past the address of a lost node, which stays in DNS."""
 
 
-def call_api(resource: str, body: object = None, *, method: str = "PATCH") -> Any:
-    """Read a resource in the pod's namespace, or send `body` to it. Raises OSError."""
+def call_api(
+    resource: str, body: object = None, *, method: str = "PATCH", kind: str = "merge-patch+json"
+) -> Any:
+    """Read a resource in the pod's namespace, or send `body` to it. Raises OSError.
+
+    `kind` is the media type of a patch.
+    """
     host, port = os.environ["KUBERNETES_SERVICE_HOST"], os.environ["KUBERNETES_SERVICE_PORT"]
     server = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     namespace, token = ((ACCOUNT / name).read_text() for name in ("namespace", "token"))
-    group = "apis/apps/v1" if resource.startswith("statefulsets") else "api/v1"
+    group = "apis/apps/v1" if resource.startswith(("statefulsets", "replicasets")) else "api/v1"
     request = Request(f"https://{server}/{group}/namespaces/{namespace}/{resource}")
     request.add_header("Authorization", f"Bearer {token}")
     if body is not None:
         request.method, request.data = method, json.dumps(body).encode()
-        kind = "merge-patch+json" if method == "PATCH" else "json"
-        request.add_header("Content-Type", f"application/{kind}")
+        request.add_header("Content-Type", f"application/{kind if method == 'PATCH' else 'json'}")
     context = ssl.create_default_context(cafile=ACCOUNT / "ca.crt")
     # Python 3.13 would reject the authorities of some clusters, which lack key identifiers.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT

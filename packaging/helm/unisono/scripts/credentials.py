@@ -3,6 +3,7 @@
 import json
 import subprocess
 import sys
+from base64 import b64encode
 
 from common import CONNECT_SECONDS, call_api, issue, temporary_credentials
 
@@ -24,6 +25,22 @@ def check_key(url: str) -> None:
             print(f"Renewing without checking the key: {error}")
 
 
+def write_secret(name: str, credentials: str) -> None:
+    """Create or update the Secret that the ConfigMap `name` describes. Raises OSError."""
+    source = call_api(f"configmaps/{name}")
+    metadata = json.loads(source["data"]["metadata"])
+    # A rollback to 0.5.0 deletes the ConfigMap, which must not take Helm's own Secret with it.
+    if source["data"]["owner"] == "ConfigMap":
+        owner = {"apiVersion": "v1", "kind": "ConfigMap", "name": name}
+        metadata["ownerReferences"] = [{**owner, "uid": source["metadata"]["uid"]}]
+    else:
+        metadata = {"name": name}
+    files = {"url": source["data"]["url"], "credentials.pem": credentials}
+    data = {key: b64encode(text.encode()).decode() for key, text in files.items()}
+    secret = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data}
+    call_api(f"secrets/{name}?fieldManager=unisono&force=true", secret, kind="apply-patch+yaml")
+
+
 def main(cluster: str, clients: dict[str, list[str]], url: str = "") -> None:
     """Issue credentials for each name, with its options. One failure does not stop the rest."""
     if url:
@@ -31,8 +48,7 @@ def main(cluster: str, clients: dict[str, list[str]], url: str = "") -> None:
     failures = []
     for name, options in clients.items():
         try:
-            patch = {"stringData": {"credentials.pem": issue(name, *options)}}
-            call_api(f"secrets/{cluster}-client-{name}", patch)
+            write_secret(f"{cluster}-client-{name}", issue(name, *options))
         except (OSError, subprocess.CalledProcessError) as error:
             failures.append(f"Failed to renew the credentials of {name}: {error}")
     if failures:

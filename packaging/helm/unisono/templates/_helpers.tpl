@@ -103,6 +103,17 @@ tls://{{ include "unisono.name" . }}.{{ .Release.Namespace }}.svc:7001
 {{ eq .Values.spread "DoNotSchedule" | ternary (max 1 (div .Values.replicas 2)) .Values.replicas }}
 {{- end }}
 
+{{/*
+With fewer nodes than `minDomains`, the skew is a plain limit for each node. Otherwise it is
+relative to the emptiest node, and a dead one would keep a member from its own volume.
+*/}}
+{{- define "unisono.nodeLimit" -}}
+topologyKey: kubernetes.io/hostname
+maxSkew: {{ include "unisono.membersPerNode" . }}
+minDomains: 1000000
+whenUnsatisfiable: DoNotSchedule
+{{- end }}
+
 {{/* This changes exactly when the members must restart. */}}
 {{- define "unisono.memberDigest" -}}
 {{ include "unisono.member" . | fromYaml | toJson | sha256sum }}

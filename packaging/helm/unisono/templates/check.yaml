@@ -19,8 +19,9 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata: {{- include "unisono.metadata" (list $ $name "check" $needed) | nindent 2 }}
 rules:
-  - {apiGroups: [""], resources: [pods], verbs: [list]}
+  - {apiGroups: [""], resources: [pods, persistentvolumeclaims], verbs: [list]}
   - {apiGroups: [apps], resources: [statefulsets], verbs: [list]}
+  - {apiGroups: [apps], resources: [replicasets/scale], verbs: [patch], resourceNames: [{{ $name }}]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -28,6 +29,32 @@ metadata: {{- include "unisono.metadata" (list $ $name "check" $needed) | ninden
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }} }
 subjects:
   - {kind: ServiceAccount, name: {{ $name }} }
+---
+# Before the cluster grows, the check scales this up to see if the scheduler has room for members.
+apiVersion: apps/v1
+kind: ReplicaSet
+metadata: {{- include "unisono.metadata" (list $ $name "check" $needed) | nindent 2 }}
+spec:
+  replicas: 0
+  selector:
+    matchLabels: {{- include "unisono.labels" (list . "placeholder") | nindent 6 }}
+  template:
+    metadata: {{- include "unisono.podMetadata" (list . "placeholder") | nindent 6 }}
+    spec:
+      {{- include "unisono.pod" . | nindent 6 }}
+      automountServiceAccountToken: false
+      terminationGracePeriodSeconds: 0
+      topologySpreadConstraints:
+        - {{- include "unisono.nodeLimit" . | nindent 10 }}
+          labelSelector:
+            matchLabels: {{- omit (include "unisono.labels" (list . "member") | fromYaml) "app.kubernetes.io/component" | toYaml | nindent 14 }}
+            matchExpressions:
+              - {key: app.kubernetes.io/component, operator: In, values: [member, placeholder]}
+      containers:
+        - name: placeholder
+          {{- include "unisono.container" . | nindent 10 }}
+          command: [sleep, infinity]
+          resources: {{- toYaml .Values.resources | nindent 12 }}
 ---
 # This runs the new image, so one that cannot be pulled stops the upgrade before any member does.
 apiVersion: batch/v1

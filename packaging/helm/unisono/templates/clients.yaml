@@ -3,12 +3,32 @@
 {{- $clients := include "unisono.clients" . | fromJson }}
 {{- if $clients }}
 {{- range $client, $_ := $clients }}
-# The jobs below add `credentials.pem`.
+{{- $secret := print $cluster "-client-" $client }}
+{{- $metadata := include "unisono.metadata" (list $ $secret "credentials") }}
+{{- /*
+Version 0.5.0 made the Secret part of the release. It stays so until the user marks it to be kept,
+because Helm would delete it now, and could not safely take it back in a rollback.
+*/}}
+{{- $found := dig "metadata" "annotations" dict (lookup "v1" "Secret" $.Release.Namespace $secret) }}
+{{- $isInRelease := eq (get $found "meta.helm.sh/release-name") $.Release.Name }}
+{{- $isInRelease = and $isInRelease (ne (get $found "helm.sh/resource-policy") "keep") }}
+{{- if $isInRelease }}
 apiVersion: v1
 kind: Secret
-metadata: {{- include "unisono.metadata" (list $ (print $cluster "-client-" $client) "credentials") | nindent 2 }}
+metadata: {{- $metadata | nindent 2 }}
 data:
   url: {{ include "unisono.url" $ | b64enc }}
+---
+{{- end }}
+# `helm status` prints the live state of the release's resources, so the jobs below create the
+# Secret from this description. Kubernetes deletes it together with this ConfigMap.
+apiVersion: v1
+kind: ConfigMap
+metadata: {{- $metadata | nindent 2 }}
+data:
+  metadata: {{ fromYaml $metadata | toJson | quote }}
+  url: {{ include "unisono.url" $ }}
+  owner: {{ ternary "Helm" "ConfigMap" $isInRelease }}
 ---
 {{- end }}
 apiVersion: v1
@@ -19,13 +39,17 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata: {{- include "unisono.metadata" (list $ $name "credentials") | nindent 2 }}
 rules:
+  # The names also limit `create`, because the jobs use server-side apply. OpenShift lets
+  # them change the owner only of what they may delete.
+  {{- range $resource, $verbs := dict "secrets" "create, patch, delete" "configmaps" "get" }}
   - apiGroups: [""]
-    resources: [secrets]
-    verbs: [patch]
+    resources: [{{ $resource }}]
+    verbs: [{{ $verbs }}]
     resourceNames:
       {{- range $client, $_ := $clients }}
       - {{ $cluster }}-client-{{ $client }}
       {{- end }}
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -37,13 +61,24 @@ subjects:
 {{- $hook := dict "helm.sh/hook" "post-install,post-upgrade,post-rollback" "helm.sh/hook-output-log-policy" "hook-failed" }}
 {{- $_ := set $hook "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
 {{- $command := list "python3" "/scripts/credentials.py" $cluster (toJson $clients) }}
+{{- $pod := include "unisono.credentialsPod" (list . $command) }}
+# With `--wait`, Helm runs the hook below only when a parent chart's pods are ready, and those may
+# need their Secrets first. A Job cannot be changed, so each revision has its own.
+apiVersion: batch/v1
+kind: Job
+{{- $suffix := print .Release.Revision $pod | sha256sum | trunc 8 }}
+metadata: {{- include "unisono.metadata" (list $ (print $name "-" $suffix) "credentials") | nindent 2 }}
+spec:
+  template: {{- $pod | nindent 4 }}
+---
+# Helm waits for this one, and reports its failure.
 apiVersion: batch/v1
 kind: Job
 metadata: {{- include "unisono.metadata" (list $ $name "credentials" $hook) | nindent 2 }}
 spec:
   backoffLimit: 1
   ttlSecondsAfterFinished: 3600
-  template: {{- include "unisono.credentialsPod" (list . $command) | nindent 4 }}
+  template: {{- $pod | nindent 4 }}
 ---
 apiVersion: batch/v1
 kind: CronJob

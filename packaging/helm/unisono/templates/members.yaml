@@ -60,12 +60,7 @@ spec:
                   matchLabels: {{- $labels | nindent 20 }}
       topologySpreadConstraints:
         {{- if eq .Values.spread "DoNotSchedule" }}
-        # With fewer nodes than `minDomains`, the skew is a plain limit for each node. Otherwise it
-        # is relative to the emptiest node, and a dead one would keep a member from its own volume.
-        - topologyKey: kubernetes.io/hostname
-          maxSkew: {{ include "unisono.membersPerNode" . }}
-          minDomains: 1000000
-          whenUnsatisfiable: DoNotSchedule
+        - {{- include "unisono.nodeLimit" . | nindent 10 }}
           labelSelector:
             matchLabels: {{- $labels | nindent 14 }}
         {{- end }}
