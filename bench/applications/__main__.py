@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 from typing import Final
 
-from bench.applications import celery_broker, clients, corosync, fleet, pages, report
+from bench.applications import celery_broker, clients, corosync, fleet, idle, pages, reads, report
 from bench.applications.systems import DATA, Plan, client_libraries, find_versions
 from bench.applications.workloads import ROWS
 from bench.pairs import ROUNDS
@@ -25,6 +25,8 @@ TABLES: Final = {
     "corosync": (corosync.measure, 1.0),
     "celery": (celery_broker.measure, celery_broker.RUN_SECONDS),
     "clients": (clients.measure, 0.4),
+    "reads": (reads.measure, 1.5),
+    "idle": (idle.measure, 4.0),
 }
 """Each table's function, and the default seconds of one run."""
 CLIENTS: Final = ("tls", "unix", "embedded", "workers")

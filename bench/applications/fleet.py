@@ -43,13 +43,13 @@ class Fleet:
         self._workers = launcher.web_workers(product, servers, WORKERS)
         call(self._workers, [["open"]] * WORKERS)
 
-    def measure(self, seconds: float, count: int) -> dict[str, float]:
+    def measure(self, seconds: float, count: int, reads: int = 1) -> dict[str, float]:
         """Let `count` workers serve requests, and return the figure for each row."""
         workers = self._workers[:count]
         roles = workers, self._servers.processes
         before, busy = [*map(_read_cpu, roles)], busy_seconds()
         start = time.perf_counter()
-        requests = [["serve", n, *self._shares, seconds] for n in range(count)]
+        requests = [["serve", n, *self._shares, seconds, reads] for n in range(count)]
         times = sorted(chain(*call(workers, requests)))
         elapsed = time.perf_counter() - start
         worker_cpu, server_cpu = (

@@ -24,12 +24,14 @@ def find_programs() -> Path:
     raise SystemExit("bench: PostgreSQL is missing: install it, or put `postgres` on the PATH")
 
 
-def start(stack: ExitStack, parent: Path) -> tuple[list[Process], str]:
-    """Return the three servers, and the connection string of the primary's Unix socket."""
+def start(stack: ExitStack, parent: Path, *, tls: bool) -> tuple[list[Process], str]:
+    """Return the three servers, and the connection string of the primary's socket or TLS port."""
     programs, ports = find_programs(), free_ports(3)
     directory = Path(stack.enter_context(TemporaryDirectory(dir=parent)))
     log, password = directory / "log", secrets.token_hex()
     (directory / "password").write_text(password)
+    (directory / "passfile").touch(0o600)
+    (directory / "passfile").write_text(f"*:*:*:{USER}:{password}\n")
     options: dict[str, Any] = {"cwd": directory, "log": log, "variables": {"PGPASSWORD": password}}
     if not os.geteuid():  # PostgreSQL refuses to run as root.
         nobody = pwd.getpwnam("nobody")
@@ -55,12 +57,21 @@ def start(stack: ExitStack, parent: Path) -> tuple[list[Process], str]:
 
     access = "--auth-local=trust", "--auth-host=scram-sha-256", "--pwfile=password"
     create("initdb", ports[0], *access, "--locale=C", "--encoding=UTF8")
-    servers = [serve(ports[0], "--synchronous_standby_names=ANY 1 (*)")]
+    settings, host = ["--synchronous_standby_names=ANY 1 (*)"], f"host='{directory}'"
+    if tls:
+        key = "-newkey", "rsa:2048", "-nodes", "-keyout", "tls.key"
+        with running(
+            "openssl", "req", "-x509", *key, "-subj", "/CN=bench", "-out", "tls.crt", **options
+        ) as openssl:
+            openssl.wait()  # If it fails, so does the server, which shares its log.
+        settings += ["--ssl=on", "--ssl_key_file=../tls.key", "--ssl_cert_file=../tls.crt"]
+        host = f"host=127.0.0.1 sslmode=require passfile='{directory}/passfile'"
+    servers = [serve(ports[0], *settings)]
     for port in ports[1:]:
         source = "--host=127.0.0.1", f"--port={ports[0]}"
         create("pg_basebackup", port, *source, "--checkpoint=fast", "--write-recovery-conf")
         servers.append(serve(port))
-    return servers, f"host='{directory}' port={ports[0]} user={USER} dbname=postgres"
+    return servers, f"{host} port={ports[0]} user={USER} dbname=postgres"
 
 
 def _stop(server: Process) -> None:

@@ -9,6 +9,7 @@ from bench.pairs import Ratio
 
 CURRENT: Final = "Unisono"
 TLS: Final = "Unisono, TLS"
+LEASED: Final = "Unisono, leased"
 KNET: Final = "Unisono on knet"
 POSTGRES: Final = "PostgreSQL"
 ETCD: Final = "etcd"
@@ -23,6 +24,11 @@ WORKER_CPU: Final = "worker's CPU time"
 ALONE: Final = "one worker: median latency"
 DETAILS: Final = (P99, SERVER_CPU, WORKER_CPU)
 """The rows that are shown without a ratio."""
+PAGES: Final = "12 workers, ten reads and a write"
+PAGES_TLS: Final = f"{PAGES}, over TLS"
+PAGE_ALONE: Final = "one worker, ten reads and a write"
+UPDATES: Final = "12 workers, one read and a write"
+IDLE: Final = "CPU time of a member in each second"
 LOSS: Final = 0.01
 OFFLOADED: Final = "1 kB messages, with receive offload"
 STREAM: Final = "1 kB messages, without receive offload"
@@ -37,6 +43,7 @@ CROWDING: Final = 1.5
 
 TARGETS: Final = {
     "fleet": {(RATE, POSTGRES): 1.0},
+    "reads": {(PAGES, POSTGRES): 1.05, (UPDATES, POSTGRES): 1.05},
     "corosync": {(STREAM, COROSYNC): 1.4, (LOSSY, COROSYNC): 2.0},
     "celery": {(ONE_TASK, REDIS): 0.85},
 }
@@ -88,7 +95,8 @@ class Target(NamedTuple):
 
 def _target(results: Results, row: str, other: str, bound: float) -> Target:
     unit, rounds = results[row]["unit"], results[row]["rounds"]
-    return Target(row, unit, rounds[CURRENT], other, rounds[other], bound)
+    title, ours = (f"{row}, leased", LEASED) if LEASED in rounds else (row, CURRENT)
+    return Target(title, unit, rounds[ours], other, rounds[other], bound)
 
 
 def list_targets(tables: Mapping[str, Results]) -> list[Target]:
@@ -119,15 +127,20 @@ def format_figure(figures: Sequence[float], unit: str) -> str:
     return f"{float(f'{statistics.median(figures):.3g}'):,.0f}{'' if unit == '/s' else ' '}{unit}"
 
 
-def describe_speed(result: dict[str, Any], other: str) -> str:
-    """Say how Unisono compares with another system, with a loss in bold."""
-    ours, theirs = result["rounds"][CURRENT], result["rounds"][other]
+def describe_speed(
+    result: dict[str, Any],
+    other: str,
+    subject: str = CURRENT,
+    words: tuple[str, str] = ("faster", "slower"),
+) -> str:
+    """Say how `subject` compares with another system, with a loss in bold."""
+    ours, theirs = result["rounds"][subject], result["rounds"][other]
     if result["unit"] != "/s":
         ours, theirs = theirs, ours
     speed = Ratio.of(ours, theirs)
     if speed.high < 1:
-        return f"**{Ratio.of(theirs, ours).describe('slower')}**"
-    return speed.describe("faster")
+        return f"**{Ratio.of(theirs, ours).describe(words[1])}**"
+    return speed.describe(words[0])
 
 
 def targets_table(targets: Iterable[Target]) -> str:
@@ -152,9 +165,16 @@ def comparison(results: Results) -> str:
     for row, result in results.items():
         figures = [result["rounds"].get(name, ()) for name in systems]
         lines.append([row, *(format_figure(each, result["unit"]) for each in figures)])
-        if row not in DETAILS:
+        if row == IDLE:
+            lines.append(
+                [f"*{CURRENT} uses*", "", describe_speed(result, ETCD, words=("less", "more"))]
+            )
+        elif row not in DETAILS:
             speeds = ("" if x.startswith(CURRENT) else describe_speed(result, x) for x in systems)
             lines.append([f"*{CURRENT} is*", *speeds])
+        if LEASED in systems:
+            speeds = ("" if x == LEASED else describe_speed(result, x, LEASED) for x in systems)
+            lines.append(["*with the lease, it is*", *speeds])
     return _table(["", *systems], lines)
 
 

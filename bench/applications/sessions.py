@@ -36,8 +36,10 @@ class Sessions(NamedTuple):
     """Holds a lock, and raises if it is lost. Only Unisono is put to this test."""
 
 
-def open_unisono(blocking: Any, addresses: Sequence[str], stack: ExitStack) -> Sessions:
-    cluster = stack.enter_context(blocking.connect(",".join(addresses)))
+def open_unisono(
+    blocking: Any, addresses: Sequence[str], stack: ExitStack, **options: str
+) -> Sessions:
+    cluster = stack.enter_context(blocking.connect(",".join(addresses), **options))
     items = cluster.open("sessions", blocking.Dict)
     return Sessions(items.get, items.set, items.update, cluster.lock)
 
@@ -86,6 +88,7 @@ def open_redis(redis: Any, ports: Sequence[str], stack: ExitStack, *, wait: bool
 
 PRODUCTS: Final[dict[str, tuple[str, Callable[[Any, Sequence[str], ExitStack], Sessions]]]] = {
     report.CURRENT: ("unisono.blocking", open_unisono),
+    report.LEASED: ("unisono.blocking", partial(open_unisono, reads="leased")),
     report.POSTGRES: ("psycopg", open_postgres),
     report.ETCD: ("aetcd", open_etcd),
     report.REDIS: ("redis", partial(open_redis, wait=True)),
@@ -118,14 +121,20 @@ class Worker:
         self._store = self._connect()
         self._check("0", 0)
 
-    def serve(self, number: int, workers: int, sessions: int, seconds: float) -> list[float]:
-        """Serve requests for this worker's share of the sessions, and return their durations."""
+    def serve(
+        self, number: int, workers: int, sessions: int, seconds: float, reads: int = 1
+    ) -> list[float]:
+        """Serve requests for this worker's share of the sessions, and return their durations.
+
+        A request reads `reads` sessions, and changes the last of them.
+        """
         times: list[float] = []
         end = time.perf_counter() + seconds
         while (start := time.perf_counter()) < end or not times:
-            key = str(random.randrange(number, sessions, workers))
-            version = self._versions.get(key, 0)
-            self._check(key, version)
+            for _ in range(reads):
+                key = str(random.randrange(number, sessions, workers))
+                version = self._versions.get(key, 0)
+                self._check(key, version)
             self._store.set(key, session(key, version + 1))
             self._versions[key] = version + 1
             times.append(time.perf_counter() - start)

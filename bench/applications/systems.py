@@ -67,6 +67,8 @@ class Servers(NamedTuple):
     """The addresses or ports that accept writes, starting with the leader's if there is one."""
     library: Path
     """The directory that holds the client library."""
+    credentials: Path | None = None
+    """What Unisono's web workers need for TLS."""
 
 
 class System(NamedTuple):
@@ -116,9 +118,17 @@ class Launcher:
         self._key.touch(0o600)
         self._key.write_bytes(secrets.token_bytes(256))
 
-    def _start(self, command: list[Any], *paths: Path, errors: int | None = None) -> Process:
+    def _start(
+        self,
+        command: list[Any],
+        *paths: Path,
+        errors: int | None = None,
+        credentials: Path | None = None,
+    ) -> Process:
         search_path = os.pathsep.join(map(str, (*paths, ROOT)))
         variables, pipe = {"PYTHONPATH": search_path}, subprocess.PIPE
+        if credentials:
+            variables["UNISONO_CREDENTIALS"] = str(credentials)
         program = running(*command, variables=variables, stdin=pipe, stdout=pipe, stderr=errors)
         return self._stack.enter_context(program)
 
@@ -139,7 +149,7 @@ class Launcher:
             first = number % len(servers.addresses)
             addresses = servers.addresses[first:] + servers.addresses[:first]
             command = [sys.executable, "-m", "bench.applications.sessions", product, *addresses]
-            workers.append(self._start(command, servers.library))
+            workers.append(self._start(command, servers.library, credentials=servers.credentials))
         for worker in workers:
             read_line(worker)
         return workers
@@ -169,7 +179,8 @@ class Launcher:
             command += ["--serve", address]
             command += ["--data-dir", self._directory / peer]
             members.append(self._start(command, self._source, errors=log.fileno()))
-        return Servers(members, served, self._source)
+        credentials = self.issue_credentials(served[0]) if tls else None
+        return Servers(members, served, self._source, credentials)
 
     def issue_credentials(self, name: str) -> Path:
         """Create a file with which a client can reach the members over TLS."""
@@ -185,7 +196,7 @@ class Launcher:
         served = members.addresses
         options: dict[str, Any] = {"timeout": SECONDS_MAX}
         if tls:
-            options["credentials"] = self.issue_credentials(served[0])
+            options["credentials"] = members.credentials
         workers = []
         for addresses in served if tied else [",".join(served)]:
             url = "tls://" * tls + addresses
@@ -241,9 +252,9 @@ class Launcher:
             wait_until(partial(_is_listening, port), SECONDS_MAX, process=servers[-1])
         return Servers(servers, ports[:1], client_libraries(programs))
 
-    def postgres_servers(self, programs: Path) -> Servers:
+    def postgres_servers(self, programs: Path, *, tls: bool = False) -> Servers:
         """Start a PostgreSQL primary with two standbys."""
-        servers, address = postgres.start(self._stack, self._directory.parent)
+        servers, address = postgres.start(self._stack, self._directory.parent, tls=tls)
         return Servers(servers, [address], client_libraries(programs))
 
 

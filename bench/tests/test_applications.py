@@ -70,6 +70,15 @@ def test_rates_must_be_higher_and_times_lower() -> None:
     assert re.search(r"3\.00. slower", read) and re.search(r"3\.00. faster", counter)
 
 
+def test_leased_reads_have_their_own_ratios_and_verdicts() -> None:
+    rounds = {report.CURRENT: [50], report.LEASED: [200], report.POSTGRES: [100]}
+    results = {row: report.collect("/s", rounds) for row in (report.PAGES, report.UPDATES)}
+    assert [each.ratio.median for each in report.list_targets({"reads": results})] == [2, 2]
+    without, leased = report.comparison(results).splitlines()[3:5]
+    assert re.search(r"2\.00. slower", without)
+    assert re.search(r"4\.00. faster.*2\.00. faster", leased)
+
+
 def test_target_that_was_not_run_has_no_verdict() -> None:
     files = pages.render_files({})
     assert "targets -->\n\nNot measured yet.\n\n<!-- end -->" in files[pages.PAGE]
@@ -93,10 +102,13 @@ def test_only_the_latest_paired_record_is_published(tmp_path: Path) -> None:
     assert pages.read_published(file) == {"fleet": records[1]}
 
 
-def test_all_published_tables_were_measured_at_one_commit() -> None:
+def test_tables_of_a_run_were_measured_at_one_commit() -> None:
     records, remedy = pages.read_published(), "run `python -m bench.applications --write-docs`"
-    assert records.keys() == TABLES.keys(), remedy
-    assert len({*map(pages.describe_run, records.values())}) == 1, remedy
+    assert {table for tables in pages.RUNS.values() for table in tables} == TABLES.keys()
+    assert {*pages.RUNS["run"]} <= records.keys() <= TABLES.keys(), remedy
+    for tables in pages.RUNS.values():
+        runs = {pages.describe_run(records[x]) if x in records else None for x in tables}
+        assert len(runs) == 1, remedy
 
 
 def test_manual_and_readme_show_the_published_results() -> None:
