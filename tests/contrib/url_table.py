@@ -89,3 +89,15 @@ def check_urls(
             found = destination.url._asdict() | destination._asdict()
             expected = {name: value for name, value in VALID[url].items() if name not in ignored}
             assert {name: found[name] for name in expected} == expected, url
+
+
+def check_never_leased(use: Callable[[str], object]) -> None:
+    """Check that the client that `use` creates from a URL cannot be made to read under a lease."""
+    for url in SCHEME, "unisono://a:1?reads=leased":
+        with (
+            mock.patch.object(BlockingRoute, "__init__", _stop),
+            mock.patch.dict(os.environ, UNISONO_URL="a:1?reads=leased"),
+            pytest.raises(Reached) as reached,
+        ):
+            use(url)
+        assert reached.value.args[0].session_options["reads"] == "linearizable", url

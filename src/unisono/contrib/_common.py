@@ -15,21 +15,23 @@ find_test_url: Callable[[], str] | None = None
 
 
 def find_connection(
-    url: str = SCHEME, *, credentials: Any = None, **options: Any
+    url: str = SCHEME, *, credentials: Any = None, reads: Any = "linearizable", **options: Any
 ) -> blocking.Cluster:
     """Return this process's connection for the arguments of `blocking.connect`, without I/O.
 
     Frameworks create an adapter for each thread or request, and sharing saves each a handshake.
     Adapters ask at every use, and never close the result. In a test, the fixture's store replaces
     the one in the settings, so that the test cannot write to a real cluster.
+
+    `reads` overrides the URL, so that no adapter inherits the lease from `UNISONO_URL`.
     """
     if test_url := os.environ.get(TEST_URL_VARIABLE) or (find_test_url and find_test_url()):
         url, credentials = test_url, None
     defaults = os.environ.get(URL_VARIABLE), os.environ.get(CREDENTIALS_VARIABLE)
-    key = url, credentials, defaults, *sorted(options.items())
+    key = url, credentials, reads, defaults, *sorted(options.items())
     # A thread that loses the race has not connected yet, and so has nothing to close.
     return _connections.get(key) or _connections.setdefault(
-        key, blocking.connect(url, credentials=credentials, **options)
+        key, blocking.connect(url, credentials=credentials, reads=reads, **options)
     )
 
 

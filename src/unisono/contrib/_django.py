@@ -55,14 +55,21 @@ class Store(LargeValues):
     """A view of a dict as a cache of encoded values, which any thread may use.
 
     A `ttl` is in seconds and may be infinite. If it is not positive, the key expires immediately.
+    If `cluster` reads under the primary's lease, `lock_cluster` is a connection that does not.
 
     Hits on aging entries are reported in batches, as in BP-Wrapper (Ding et al., ICDE 2009), so a
     read neither waits for a write nor fails with it.
     """
 
-    def __init__(self, cluster: blocking.Cluster, name: str, limits: Limits) -> None:
+    def __init__(
+        self,
+        cluster: blocking.Cluster,
+        name: str,
+        limits: Limits,
+        lock_cluster: blocking.Cluster | None = None,
+    ) -> None:
         super().__init__(cluster, name)
-        self.locks = LargeValues(cluster, f"{name}/locks")
+        self.locks = LargeValues(lock_cluster or cluster, f"{name}/locks")
         """They are kept apart, because evicting a lock would admit a second holder."""
         self._limits = limits
         if limits.bytes_max:  # the members refuse a command that exceeds the whole cache

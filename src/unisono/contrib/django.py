@@ -59,6 +59,7 @@ _DEFAULT_OPTIONS: Final[Mapping[str, Any]] = {
     "MAX_BYTES": 64 * 1024 * 1024,
     "MAX_ENTRIES": None,
     "NAME": "django-cache",
+    "READS": None,
     "REQUEST_TIMEOUT": DefaultTimeout(5.0),
 }
 
@@ -89,7 +90,10 @@ class UnisonoCache(BaseCache):
     `Unavailable`, or `CommitUnknown` for a write that may have taken effect. With
     `OPTIONS["IGNORE_EXCEPTIONS"]`, reads miss instead, and the other methods return None. In the
     `with` block of a `unisono.Lock` on the same cluster, writes are fenced like any other.
-    All threads of a process share one client, and a forked child opens its own.
+    All threads of a process share their clients, and a forked child opens its own.
+
+    Entries are read under the primary's lease, unless `OPTIONS["READS"]`, or else the URL, says
+    "linearizable". Locks and `SessionStore` never are.
 
     Values are pickled, so every client that can write to the cluster can run code in the
     processes that read the cache. Members never unpickle them.
@@ -117,9 +121,11 @@ class UnisonoCache(BaseCache):
         if options["IGNORE_EXCEPTIONS"]:
             _check_session_engine(location, params)
         try:
-            self._seconds = resolve_url(self._url, {}).choose_timeout(options["REQUEST_TIMEOUT"])
+            url = resolve_url(self._url, {})
         except blocking.UsageError as error:
             raise ImproperlyConfigured(f"LOCATION: {error}") from error
+        self._seconds = url.choose_timeout(options["REQUEST_TIMEOUT"])
+        self._reads = options["READS"] or url.reads or "leased"
         self._limits = Limits(options["MAX_ENTRIES"], options["MAX_BYTES"], self._cull_frequency)
 
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
@@ -262,20 +268,18 @@ class UnisonoCache(BaseCache):
 
     @cached_property
     def _strict(self) -> UnisonoCache:
-        """The same cache, for callers that must not take an outage for a missing key."""
-        if not self._options["IGNORE_EXCEPTIONS"]:
-            return self
+        """The same cache, for callers that must not see a false miss or an old value."""
         location, params = self._arguments
-        options = {**params.get("OPTIONS", {}), "IGNORE_EXCEPTIONS": False}
+        options = {**params.get("OPTIONS", {}), "IGNORE_EXCEPTIONS": False, "READS": "linearizable"}
         return type(self)(location, {**params, "OPTIONS": options})
 
     @property
     def _store(self) -> Store:
         options = self._options
-        cluster = find_connection(
-            self._url, credentials=options["CREDENTIALS"], timeout=self._seconds
-        )
-        return _find_store(cluster, options["NAME"], self._limits)
+        shared = {"credentials": options["CREDENTIALS"], "timeout": self._seconds}
+        cluster = find_connection(self._url, reads=self._reads, **shared)
+        lock_cluster = find_connection(self._url, **shared)  # It connects at its first call.
+        return _find_store(cluster, options["NAME"], self._limits, lock_cluster)
 
     def _ttl(self, timeout: Any) -> float:
         seconds = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
@@ -287,6 +291,7 @@ class SessionStore(cache_sessions.SessionStore):
 
     Django's `cache` engine takes an outage for a missing session, and deletes the user's cookie.
     This one fails the request instead, even with `IGNORE_EXCEPTIONS`. Both store the same data.
+    It never reads under the primary's lease, which could revive a session after its logout.
     """
 
     def __init__(self, session_key: str | None = None) -> None:
@@ -347,6 +352,8 @@ def _read_options(given: Mapping[str, Any]) -> dict[str, Any]:
         raise ImproperlyConfigured(
             f"REQUEST_TIMEOUT must be a positive number of seconds, got {seconds!r}"
         )
+    if (reads := options["READS"]) not in (None, "leased", "linearizable"):
+        raise ImproperlyConfigured(f"READS must be 'leased' or 'linearizable', got {reads!r}")
     for name in ("MAX_ENTRIES", "MAX_BYTES"):
         if (limit := options[name]) is not None:
             if not (str(limit).isdecimal() and int(limit)):  # Django accepts "1000" as well

@@ -69,7 +69,9 @@ class Unisono(dcs.AbstractDCS):  # type: ignore[misc]  # Patroni is not installe
         self._ttl = int(config.get("ttl") or DEFAULT_TTL_SECONDS)
         self._retry_seconds = config.get("retry_timeout") or DEFAULT_RETRY_SECONDS
         try:
-            client = blocking.connect(url, credentials=config.get("credentials"))
+            # The leader key is a lock, so it is never read under the primary's lease.
+            credentials = config.get("credentials")
+            client = blocking.connect(url, credentials=credentials, reads="linearizable")
             self._keys = client.open(config.get("object", "patroni"), blocking.Dict[str, str])
         except UnisonoError as error:
             raise PatroniFatalException(f"invalid `unisono` section: {error}") from error

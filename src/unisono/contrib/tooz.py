@@ -100,7 +100,9 @@ class UnisonoDriver(coordination.CoordinationDriver):
         settings, self._is_stopping = self._settings, False
         try:
             with ExitStack() as stack, blocking.timeout(settings.request_seconds):
-                client = blocking.connect(settings.url, credentials=settings.credentials)
+                # Leadership is a lock, so it is never read under the primary's lease.
+                url, credentials = settings.url, settings.credentials
+                client = blocking.connect(url, credentials=credentials, reads="linearizable")
                 stack.enter_context(client)
                 client.ready()
                 stack.pop_all()

@@ -9,7 +9,7 @@ import pytest
 from patroni.dcs import get_dcs
 from patroni.exceptions import DCSError
 
-from tests.contrib.url_table import check_urls
+from tests.contrib.url_table import check_never_leased, check_urls
 from tests.rigs.processes.members import MemberCluster, members
 from tests.rigs.processes.programs import wait_until
 from unisono import CommitUnknown, blocking
@@ -236,6 +236,12 @@ def test_outage_is_an_error_and_leaves_no_bid_behind(cluster):
     wait_until(lambda: dcs.touch_member({"state": "running"}))
     dcs.set_retry_timeout(60)
     assert dcs.get_cluster().leader is None
+
+
+def test_reads_are_never_leased() -> None:
+    check_never_leased(
+        lambda url: get_dcs({"unisono": {"members": url}, "scope": "s", "name": "a"})
+    )
 
 
 def test_urls() -> None:

@@ -12,7 +12,7 @@ import pytest
 from tooz import coordination, partitioner
 from tooz.coordination import CoordinationDriver
 
-from tests.contrib.url_table import check_urls
+from tests.contrib.url_table import check_never_leased, check_urls
 from tests.rigs.processes.members import MemberCluster, members
 from tests.rigs.processes.programs import wait_until
 from unisono import blocking
@@ -304,6 +304,10 @@ def test_heartbeat_restores_groups_after_the_cluster_lost_its_data(start: Start)
         assert [event for event in events if event.endswith(b"b")][-1] == b"-b"
         a.stop()
         b.stop()
+
+
+def test_reads_are_never_leased() -> None:
+    check_never_leased(lambda url: coordination.get_coordinator(url, b"a").start())
 
 
 def test_urls() -> None:

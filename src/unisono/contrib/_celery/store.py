@@ -5,6 +5,7 @@ import time
 from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import Any, Final, TypeVar
+from urllib.parse import parse_qs
 
 from celery import current_task
 
@@ -28,6 +29,8 @@ class CeleryStore:
         parsed = resolve_url(self.url, {})
         # These also apply to the store with which a test replaces the URL.
         self._options = {x: value for x in ("lease", "timeout") if (value := getattr(parsed, x))}
+        if "reads" in parse_qs(self.url.partition("?")[2]):  # UNISONO_URL's is for other clients
+            self._options["reads"] = parsed.reads
         self.prefix = f"{options.get('global_keyprefix') or ''}celery/"
 
     @property

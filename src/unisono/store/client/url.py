@@ -99,7 +99,7 @@ class Url(NamedTuple):
     credentials: str | None = None
     lease: float | None = None
     timeout: float | None = None
-    reads: str = "linearizable"
+    reads: str | None = None
     data_dir: Path | None = None
     """The member's directory, if the process has found the member through its environment."""
 
@@ -184,7 +184,9 @@ class Destination(NamedTuple):
         options: dict[str, Any] = {"timeout": self.timeout, "lease": self.lease}
         if self.url:
             options |= {"namespace": self.url.namespace, "advice": self.url.advise()}
-            options |= {"explain_absence": self.url.explain_absence, "reads": self.url.reads}
+            options["explain_absence"] = self.url.explain_absence
+            if self.url.reads is not None:
+                options["reads"] = self.url.reads
         return options
 
     @property
