@@ -29,6 +29,15 @@ class ViewBounds(NamedTuple):
     in_memory: bool = False
 
 
+class LeaseBounds(NamedTuple):
+    """The size of a search of read_lease.pml, which describes the fields."""
+
+    voters: int
+    restarts: int = 0
+    old_level: bool = False
+    stopped_clock: bool = False
+
+
 class SessionBounds(NamedTuple):
     """The size of a search of sessions.pml, which describes the fields."""
 
@@ -71,11 +80,12 @@ class HostBounds(NamedTuple):
 MODELS: Final[dict[type, str]] = {
     Bounds: "replication",
     ViewBounds: "normal_case",
+    LeaseBounds: "read_lease",
     SessionBounds: "sessions",
     PairBounds: "pair",
     HostBounds: "ownership",
 }
-AnyBounds = Bounds | ViewBounds | SessionBounds | PairBounds | HostBounds
+AnyBounds = Bounds | ViewBounds | LeaseBounds | SessionBounds | PairBounds | HostBounds
 Verdict = Literal["safe", "violated", "reached"]
 
 
@@ -287,6 +297,35 @@ NORMAL_CASE: Final = (
     _reach("BEFORE_READER_STORES", VIEW_3),
 )
 
+LEASE_2: Final = LeaseBounds(2, restarts=2)
+LEASE_3: Final = LeaseBounds(3, restarts=1)
+LEASE_OLD_LEVEL: Final = LEASE_3._replace(old_level=True)
+
+READ_LEASE: Final = (
+    Check("lease-2", LEASE_2),
+    Check("lease-3", LeaseBounds(3)),
+    _large("large-lease-3", LEASE_3),
+    Check("lease-old-level", LEASE_OLD_LEVEL),
+    _without("VIEW_AWAITS_PROMISE", bounds=LEASE_3),
+    _without("TAKEOVER_AWAITS_PROMISE", bounds=LEASE_2),
+    _without("RESTART_ASSUMES_PROMISE", bounds=LEASE_3),
+    _without("SURVIVOR_ASSUMES_PROMISE", bounds=LEASE_2),
+    _without("PROMISE_ALLOWS_DRIFT", bounds=LEASE_3),
+    _without("LEASE_FROM_SENDING", bounds=LEASE_3),
+    _without("LEASE_NEEDS_QUORUM", bounds=LEASE_3),
+    _without("PREPARE_PROMISES", bounds=LEASE_3),
+    _without("CHECK_PROMISES", bounds=LEASE_3),
+    _without("LEASE_ENDS_WITH_VIEW", bounds=LEASE_3),
+    _without("ONLY_CLEAN_EXIT_RELEASES", bounds=LEASE_3),
+    _without("LEASED_INDEX_TOLD", bounds=LEASE_3),
+    _without("LEASED_AFTER_EXECUTION", bounds=LEASE_3),
+    _without("LEASE_NEEDS_LEVEL", bounds=LEASE_OLD_LEVEL),
+    _reach("LEASED_WHILE_DESERTED", LEASE_3),
+    _reach("DESPITE_PROMISE", LEASE_3),
+    _reach("AFTER_LEASED_READ", LEASE_3),
+    Check("limit-stopped-clock", LEASE_3._replace(stopped_clock=True), "violated"),
+)
+
 CALLS: Final = SessionBounds(calls=4, reconnections=2, expiries=2)
 LOCKS: Final = SessionBounds(calls=3, reconnections=1, expiries=1, locking=True)
 
@@ -434,6 +473,7 @@ CHECKS: Final = {
         REACHABILITY,
         LIMITS,
         NORMAL_CASE,
+        READ_LEASE,
         SESSIONS,
         PAIR,
         OWNERSHIP,

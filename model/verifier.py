@@ -34,8 +34,8 @@ def find_missing_tools() -> list[str]:
 
 def read_constants() -> dict[str, int]:
     """Return the numbers of the rules and events that the models define."""
-    names = "parameters.pml", "normal_case.pml", "sessions.pml", "pair.pml", "ownership.pml"
-    text = "".join((SOURCE / name).read_text() for name in names)
+    names = "parameters", "normal_case", "read_lease", "sessions", "pair", "ownership"
+    text = "".join((SOURCE / f"{name}.pml").read_text() for name in names)
     return {name: int(value) for name, value in re.findall(r"(?m)^#define (\w+) +(\d+)$", text)}
 
 
