@@ -2,12 +2,15 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterator
+from pathlib import Path
 from typing import Any, NoReturn
 
 import pytest
 
 from unisono.replication import replicate
 from unisono.replication.protocol.client import Client
+from unisono.replication.protocol.read_lease import ReadLease
+from unisono.replication.store import UnsyncedStore
 from unisono.testing import Cluster, Process
 
 
@@ -64,3 +67,26 @@ def test_exception_in_the_core_stops_the_replica_even_if_the_caller_catches_it(
             await submit(process)
 
     run(main)
+
+
+def test_forgotten_promise_counts_from_when_the_directory_is_locked(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Until then, the previous process may be running and making promises."""
+    events, open_store = list[str](), UnsyncedStore.open
+
+    async def record_open(*arguments: Any) -> Any:
+        events.append("open")
+        return await open_store(*arguments)
+
+    async def main(process: Process) -> None:
+        async with (
+            process.connect() as cluster,
+            replicate(cluster, "words", Words(), data_dir=tmp_path),
+        ):
+            pass
+
+    monkeypatch.setattr(UnsyncedStore, "open", record_open)
+    monkeypatch.setattr(ReadLease, "assume_promise", lambda _: events.append("promise"))
+    run(main)
+    assert events[-2:] == ["open", "promise"]

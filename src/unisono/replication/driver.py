@@ -629,6 +629,7 @@ class ReplicaDriver:
             self.on_status()
 
     async def _load(self, store: Store, defers_replay: bool, contents: Contents) -> None:
+        self.core.lease.assume_promise()  # the previous process may only just have freed the lock
         if metadata := contents.metadata:
             self.stored_release = metadata.release
             levels = self.core.settings.levels

@@ -19,6 +19,7 @@ from tests.replication.protocol.builders import (
     voters,
 )
 from unisono._base.errors import StorageError, WireError
+from unisono._base.levels import Levels
 from unisono.replication.protocol.log import ORIGIN, Participant, Position, make_entry
 from unisono.replication.protocol.messages import (
     PROBE,
@@ -48,6 +49,8 @@ VIEW = b"view 5"
 class Harness:
     """Replica a, in a group with b and c."""
 
+    levels = Levels(1, 1)
+
     def __init__(
         self,
         *,
@@ -56,7 +59,7 @@ class Harness:
         is_mergeable: bool = False,
         **tuning: int,
     ) -> None:
-        settings = ReplicaSettings("a", 3, is_durable, is_mergeable, Tuning(**tuning))
+        settings = ReplicaSettings("a", 3, is_durable, is_mergeable, Tuning(**tuning), self.levels)
         self.primary = process(primary)
         self.executed = Operations()
         self.core = CheckedReplica(

@@ -48,9 +48,9 @@ class ReadLease:
         self._promise_seconds = seconds * CLOCK_RATE_RATIO_MAX
         self._appends: deque[tuple[int, float]] = deque(maxlen=_APPENDS_MAX)
         """The last index of each recent batch of this view, and a time before it was sent."""
-        self._promised_until = clock() + self._promise_seconds
         self._promised_to: ProcessId | None = None
         self._promised_in = b""
+        self.assume_promise()
 
     # -- the primary -------------------------------------------------------------------------------
 
@@ -82,6 +82,10 @@ class ReadLease:
         return callbacks
 
     # -- the backups -------------------------------------------------------------------------------
+
+    def assume_promise(self) -> None:
+        """Allow for a promise that this replica's previous process may have made just now."""
+        self._promised_until = self.clock() + self._promise_seconds
 
     def promise(self, view: ActiveView) -> None:
         """Promise the primary not to announce a later view. Call this before answering it."""

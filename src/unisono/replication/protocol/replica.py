@@ -448,7 +448,7 @@ class ReplicaCore:
         If the read's index has been executed, `callback` runs before this returns.
         """
         view, role, state = self.view, self._role, self.state
-        if view is None or not isinstance(role, Primary) or state.is_damaged:
+        if view is None or not isinstance(role, Primary) or not self.is_synced:
             return False
         if not self.lease.is_held(view, self.reads.confirmed_at):
             return False
@@ -1094,7 +1094,10 @@ class ReplicaCore:
             self._check_view_change(view_change)
         if view is not None:
             self._check_view(view)
-        assert view or not self.lease.waiting, "a read's index could miss a later view's commits"
+        for index, _ in self.lease.waiting:
+            assert view, "a read's index could miss a later view's commits"
+            is_due = index <= state.executor.position.index and not state.is_damaged
+            assert not is_due, "a leased read would wait for the next write"
         for each in self.reads.rounds:
             assert view, "a confirmation of an old view would allow a stale read"
             assert view.is_established, "a read could miss what earlier views have committed"
