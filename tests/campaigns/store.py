@@ -14,6 +14,7 @@ from tests.simulation.replication.generator import generate_plan
 from tests.simulation.replication.intruders import run_intruder_seed
 from tests.simulation.replication.pair import run_pair_seed
 from tests.simulation.replication.plan import MEMBERS_MAX
+from tests.simulation.replication.read_leases import run_leased_pair_seed, run_leased_seed
 from tests.simulation.replication.run import run_plan, shrink
 from tests.store.conftest import shrink_chunks
 from tests.store.integration import (
@@ -72,6 +73,14 @@ def shrink_replication(seed: int, seconds: float, members: str = "0") -> str:
 
 def pair(seed: int, *, trace: Trace = None) -> Counter[str]:
     return run_pair_seed(seed, trace)
+
+
+def read_leases(seed: int, *, trace: Trace = None) -> Counter[str]:
+    return run_leased_seed(seed, trace)
+
+
+def leased_pair(seed: int, *, trace: Trace = None) -> Counter[str]:
+    return run_leased_pair_seed(seed, trace)
 
 
 def batching(seed: int) -> None:

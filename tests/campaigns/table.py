@@ -17,6 +17,7 @@ DATA_PATHS: Final = ("TOKEN_LOADED", "WINDOW_REDUCED")
 RELOADS: Final = ("RELOAD_ORDERED", "RELOAD_DROPPED", "Reconfigured")
 SPLITS: Final = ("entitled", "removals", "reloads", "device votes", "accused", "gather")
 RARE_PATHS: Final = ("received_snapshots", "refusals", "new_clusters", "unsurvivable")
+LEASED_READS: Final = ("requests_under_lease", "eager_reads")
 PROMISES: Final = ("logouts", "refusals", "numbers", "jobs", "ticks")
 ENCOUNTERS: Final = ("crossings", "ACCESS", "survived")
 LAB: Final = ("root", *LAB_TOOLS)
@@ -66,6 +67,8 @@ CAMPAIGNS: Final = (
         shrink=store.shrink_replication,
     ),
     Campaign("pair", "store", 0.75, store.pair, ("responses",)),
+    Campaign("read-leases", "store", 1.5, store.read_leases, LEASED_READS, 20),
+    Campaign("leased-pair", "store", 0.5, store.leased_pair, LEASED_READS, 20),
     Campaign("slow-members", "store", 1, store.slow_members, ("lines", "disks"), 40),
     Campaign("intruders", "store", 0.25, store.intruders, ("refusals", "recovery"), 16),
     Campaign("replication-ring", "store", 1.5, store.full_stack, ("responses",)),

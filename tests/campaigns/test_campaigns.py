@@ -32,6 +32,8 @@ TESTED_ELSEWHERE = {
     "fencing-migrations",
     "fencing-hangs",
     "pair",
+    "read-leases",
+    "leased-pair",
     "redis",
     "properties",
     "fuzzed-tests",

@@ -20,6 +20,7 @@ from tests.simulation.replication.plan import HOSTS, Action, Plan
 from tests.simulation.replication.system import Observer
 from unisono._base.ids import SECOND
 from unisono._base.levels import Levels
+from unisono.replication.levels import DEFAULT_LEVEL
 from unisono.replication.protocol.configuration import ProcessId, Reconfiguration
 from unisono.replication.protocol.local_state import LocalState
 from unisono.replication.protocol.messages import MEMBER_ID_BYTES
@@ -65,6 +66,14 @@ class ModelCluster:
         }
         self.levels: dict[int, Levels] = {}
         """The format levels of the hosts that run another release."""
+        self.after_iteration: Callable[[], object] = lambda: None
+        """Called after each iteration of a member's event loop."""
+        self.stopped: set[ProcessId] = set()
+        """The processes that have left the group cleanly."""
+        if leases := plan.leases:
+            self.levels = dict.fromkeys(HOSTS, Levels(DEFAULT_LEVEL, leases.level))
+            for number, rate in leases.clock_rates.items():
+                self.hosts[number].clock_rate = rate
         self._pids = count(1)
         self._backup = Contents()
 
@@ -104,10 +113,14 @@ class ModelCluster:
         """Start a member, and its daemon if necessary."""
         plan, process = self._plan, (host, next(self._pids))
         settings = ReplicaSettings(str(host), size, plan.is_durable, plan.is_mergeable, plan.tuning)
-        settings = dataclasses.replace(settings, levels=self.levels.get(host, settings.levels))
+        settings = self._apply_levels(host, settings)
         member = self.hosts[host].member = Member(self, self.hosts[host], process, settings)
         member.has_safe_delivery = host in plan.direct_hosts
+        member.has_leased_reads = plan.leases is not None
         self._connect(member)
+
+    def _apply_levels(self, host: int, settings: ReplicaSettings) -> ReplicaSettings:
+        return dataclasses.replace(settings, levels=self.levels.get(host, settings.levels))
 
     def _connect(self, member: Member) -> None:
         host = member.process[0]
@@ -196,7 +209,9 @@ class ModelCluster:
     def seed_cluster(self, host: int, action: Action) -> Sequence[int] | None:
         """Replace a store with a snapshot that belongs to no cluster, as `unisono admin` does."""
         disk, ledger = self.hosts[host].disk, Ledger()
-        state = LocalState(ReplicaSettings("", 1), ledger, self.random.randbytes)
+        state = LocalState(
+            self._apply_levels(host, ReplicaSettings("", 1)), ledger, self.random.randbytes
+        )
         for _ in state.load(self._backup if action is Action.RESTORE else disk.read()):
             pass
         if action is Action.FORCE_NEW_CLUSTER and not state.is_damaged:

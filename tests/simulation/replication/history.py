@@ -73,13 +73,13 @@ class History:
         name = f"request {request.number} on member {request.host}"
         if request.action is Action.WRITE and request.number not in ledger:
             raise self.fail("lost-write", f"{name} was acknowledged but not applied")
-        self._check_freshness(request, ledger)
+        self.check_freshness(request, ledger)
         if request.action is Action.LOCK:
             if token <= request.known_token and request.number > self._void_until:
                 raise self.fail("token", f"{name} got token {token} after {request.known_token}")
             self._token = max(self._token, token)
 
-    def _check_freshness(self, request: Request, ledger: Sequence[int]) -> None:
+    def check_freshness(self, request: Request, ledger: Sequence[int]) -> None:
         """Check that a ledger has every write that could be read before `request` was submitted."""
         required = request.known_length if request.number > self._void_until else 0
         if self.protected is not None:

@@ -43,6 +43,8 @@ class Environment(Protocol):
     groups: Groups
     counters: Counter[str]
     log: Callable[[str], object]
+    after_iteration: Callable[[], object]
+    stopped: set[ProcessId]
 
     def send(
         self,
@@ -68,6 +70,7 @@ class PersistentState:
     disk_delay: float = 0
     is_full: bool = False
     clock_offset: float = 0
+    clock_rate: float = 1
 
     def wall_time_ns(self) -> int:
         """Return the time on this host's clock."""
@@ -75,7 +78,7 @@ class PersistentState:
 
     def lease_clock(self) -> float:
         """Return the seconds on this host's monotonic clock."""
-        return self.scheduler.now / SECOND
+        return self.number + self.clock_rate * self.scheduler.now / SECOND
 
 
 class Member:
@@ -95,7 +98,7 @@ class Member:
         )
         self.core.is_watched = lambda: self.core.client.id[0] % 4 == 0
         self._has_batch_timer = self._is_batch_due = False
-        self.has_safe_delivery = False
+        self.has_safe_delivery = self.has_leased_reads = False
         self._membership: Membership | None = None
         self._cluster = cluster
         self._host = host
@@ -147,6 +150,8 @@ class Member:
 
         if operation:
             self.core.client.submit((operation,), respond)
+        elif self.has_leased_reads and self.core.read_leased(respond):
+            self._cluster.counters["requests_under_lease"] += 1
         else:
             self.core.reads.submit(respond)
         self.wake()
@@ -162,6 +167,8 @@ class Member:
         """End the process. A transaction in progress is either completed or lost."""
         self._is_alive = False
         cluster, host = self._cluster, self._host
+        if is_clean:
+            cluster.stopped.add(self.process)
         cluster.groups.leave(self.process)
         cluster.counters.update(self.core.counters)
         if host.is_full or host.disk_delay == inf:
@@ -199,6 +206,7 @@ class Member:
                 return
             self._send()
             self._write()
+            self._cluster.after_iteration()
         if self._is_alive and (self._inbox or self._direct_inbox or self.core.state.can_execute):
             self.wake()
 
@@ -234,7 +242,9 @@ class Member:
         if event is None:
             pair.forfeit()
         elif previous and previous.ring_number == event.ring_number:
-            pair.on_exit({*previous.members} - {*members})
+            pair.on_exit(exited := {*previous.members} - {*members})
+            for process in exited & self._cluster.stopped:
+                self.core.lease.on_given_up(process)
         else:
             pair.on_ring(event.ring_number, len(event.ring))
         self.core.on_members(self.process, members)

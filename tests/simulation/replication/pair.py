@@ -6,14 +6,16 @@ repairs at random, during which only the safety checks of `History` apply.
 
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
 from itertools import count
 from math import inf
 from random import Random
 from typing import Final
 
 from tests.simulation.replication.cluster import ModelCluster
+from tests.simulation.replication.eager_reader import EagerReader
 from tests.simulation.replication.history import History, Request
-from tests.simulation.replication.plan import Action, Plan
+from tests.simulation.replication.plan import Action, Leases, Plan
 from unisono._base.ids import SECOND
 from unisono.replication.protocol.configuration import Authority
 from unisono.replication.protocol.pair import Setup
@@ -39,6 +41,8 @@ class PairRun:
         *,
         is_durable: bool = True,
         is_corosync: bool = False,
+        leases: Leases | None = None,
+        lease_seconds: float = 0,
         trace: Callable[[str], object] | None = None,
     ) -> None:
         self.authority = authority
@@ -46,10 +50,13 @@ class PairRun:
         self.scheduler = Scheduler(calls_max=200_000)
         self.history = History(lambda: self.scheduler.now)
         tuning = Tuning(eviction_ticks=4, retry_ticks=8, join_entries_max=(2, 64)[seed % 2])
+        tuning = replace(tuning, read_lease_seconds=lease_seconds or tuning.read_lease_seconds)
         direct = frozenset(() if is_corosync else NODES)
-        self.plan = Plan(seed, 2, 0, is_durable, False, direct, tuning, ())
+        self.plan = Plan(seed, 2, 0, is_durable, False, direct, tuning, (), leases=leases)
         self._trace = trace
         self.cluster = ModelCluster(self.plan, self.scheduler, self, trace and self.log)
+        if leases:
+            self.cluster.after_iteration = EagerReader(self.cluster, self.history).read
         self.winner = 0
         """The node for which the device votes, or will vote, while both ask it alone."""
         self.confirms_fencing = True

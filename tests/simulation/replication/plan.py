@@ -1,5 +1,6 @@
 """A plan: the cluster's settings and the steps of a run, independent of the system under test."""
 
+from collections.abc import Mapping
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
@@ -86,6 +87,14 @@ class Step(NamedTuple):
         return " ".join(words) + (f" ({self.value:g})" if self.value else "")
 
 
+class Leases(NamedTuple):
+    """The circumstances of a run in which every read asks for the primary's lease."""
+
+    level: int
+    clock_rates: Mapping[int, float]
+    """How fast each host's clock runs."""
+
+
 class Plan(NamedTuple):
     """Everything that determines a run."""
 
@@ -102,6 +111,7 @@ class Plan(NamedTuple):
     steps: tuple[Step, ...]
     report_loss: float = 0
     """The share of the reports that a link delivers only with the next ordinary message."""
+    leases: Leases | None = None
 
     def __str__(self) -> str:
         links = {0: "no", len(HOSTS): "all"}.get(len(self.direct_hosts), "some")
@@ -109,6 +119,7 @@ class Plan(NamedTuple):
             f"{self.members} members" + (f" ({self.spares} spare)" if self.spares else ""),
             "durable" if self.is_durable else "in memory",
             *["mergeable"] * self.is_mergeable,
+            *["leased reads"] * bool(self.leases),
             f"{links} direct links",
             f"{len(self.steps)} steps",
         ]

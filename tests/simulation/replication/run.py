@@ -5,6 +5,7 @@ from collections.abc import Callable
 
 from tests.simulation.replication.cluster import ModelCluster
 from tests.simulation.replication.director import Director
+from tests.simulation.replication.eager_reader import EagerReader
 from tests.simulation.replication.generator import generate_plan
 from tests.simulation.replication.plan import Plan
 from tests.support import shrinker
@@ -33,6 +34,8 @@ def run_plan(plan: Plan, trace: Callable[[str], object] | None = None) -> Counte
 
     director = Director(plan, lambda: scheduler.now, log)
     cluster = ModelCluster(plan, scheduler, director, log if trace else None)
+    if plan.leases:
+        cluster.after_iteration = EagerReader(cluster, director.history).read
     try:
         for seconds in director.run(cluster):
             scheduler.run_until(scheduler.now + int(seconds * SECOND))

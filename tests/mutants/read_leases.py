@@ -1,0 +1,162 @@
+"""Mutants of reads under a lease, each with a run and a seed that end in a stale read."""
+
+from collections.abc import Callable
+from typing import Final
+
+from tests.mutants.mutant import Mutant
+from tests.simulation.replication.read_leases import (
+    commit_late,
+    replace_the_only_promiser,
+    run_leased_pair_seed,
+    run_leased_seed,
+)
+from unisono.replication.protocol.normal_operation import ReadIndex
+from unisono.replication.protocol.read_lease import ReadLease
+from unisono.replication.protocol.replica import ReplicaCore
+
+READ_LEASES: Final[dict[Mutant, tuple[Callable[[int], object], int]]] = {
+    Mutant(
+        "view-ignores-promise",
+        "A replica announces a view although its promise is running.",
+        ReadLease,
+        "withholds",
+        "return self._promised_to not in view.participants",
+        "return False",
+    ): (run_leased_seed, 2),
+    Mutant(
+        "takeover-ignores-promise",
+        "One of two voters takes over although its promise is running.",
+        ReadLease,
+        "withholds",
+        "if self._promised_in == view.id",
+        "if view.record.configuration.sole or self._promised_in == view.id",
+    ): (run_leased_pair_seed, 5),
+    Mutant(
+        "restart-forgets-promise",
+        "A new process assumes that it has promised nothing.",
+        ReadLease,
+        "withholds",
+        "return has_leases(view) and not",
+        "return False and not",
+    ): (run_leased_seed, 4),
+    Mutant(
+        "survivor-forgets-promise",
+        "A sole voter that restarts assumes that it has promised nothing.",
+        ReadLease,
+        "withholds",
+        "voter.id for each in configurations for voter in each.voters",
+        "voter for each in configurations for voter in each.current_ids",
+    ): (run_leased_pair_seed, 1),
+    Mutant(
+        "promise-ignores-drift",
+        "A promise is only as long as the lease.",
+        ReadLease,
+        "__init__",
+        "seconds * CLOCK_RATE_RATIO_MAX",
+        "seconds",
+    ): (run_leased_seed, 17),
+    Mutant(
+        "anyone-releases-promise",
+        "A promise ends when any process withdraws or stops.",
+        ReadLease,
+        "on_given_up",
+        "process == self._promised_to",
+        "True",
+    ): (run_leased_seed, 2),
+    Mutant(
+        "lease-from-confirmation",
+        "The lease counts from the end of a round of reads.",
+        ReplicaCore,
+        "_finish_reads",
+        'self.counters["confirmed_reads"] += count',
+        "self.reads.confirmed_at = self.lease.clock()",
+    ): (run_leased_seed, 7),
+    Mutant(
+        "lease-from-commit",
+        "The lease counts from the commit of an entry.",
+        ReplicaCore,
+        "_commit",
+        "self._stalled_ticks = 0",
+        "self._stalled_ticks = 0; index > view.first_index and self.lease.on_appended(index)",
+    ): (commit_late, 1),
+    Mutant(
+        "lease-without-commit",
+        "Entries give a lease before a quorum has them.",
+        ReadLease,
+        "is_held",
+        "index <= view.commit_index",
+        "True",
+    ): (run_leased_seed, 10),
+    Mutant(
+        "lease-without-confirmation",
+        "A round of reads gives a lease before a quorum has answered.",
+        ReadIndex,
+        "start_round",
+        "self._number += 1",
+        "self._number += 1; self.confirmed_at = now",
+    ): (run_leased_seed, 7),
+    Mutant(
+        "prepare-promises-nothing",
+        "A backup acknowledges entries without a promise.",
+        ReplicaCore,
+        "_on_prepare",
+        "self.lease.promise(view)",
+        "pass",
+    ): (run_leased_seed, 2),
+    Mutant(
+        "confirmation-promises-nothing",
+        "A backup confirms the view without a promise.",
+        ReplicaCore,
+        "_on_check_view",
+        "self.lease.promise(view)",
+        "pass",
+    ): (run_leased_seed, 7),
+    Mutant(
+        "commits-outlast-view",
+        "The entries of one view give a lease in the next.",
+        ReadLease,
+        "give_up",
+        "self._appends.clear()",
+        "pass",
+    ): (run_leased_seed, 13),
+    Mutant(
+        "confirmation-outlasts-view",
+        "A round of one view gives a lease in the next.",
+        ReadIndex,
+        "restart",
+        "None, -inf",
+        "None, self.confirmed_at",
+    ): (replace_the_only_promiser, 6),
+    Mutant(
+        "leased-read-misses-backup-commit",
+        "A leased read waits only for the primary's commit index.",
+        ReplicaCore,
+        "read_leased",
+        "role.choose_read_index(self._me)",
+        "view.commit_index",
+    ): (run_leased_seed, 1),
+    Mutant(
+        "leased-read-before-execution",
+        "A leased read runs at once if its index is committed.",
+        ReplicaCore,
+        "read_leased",
+        "<= state.executor.position.index",
+        "<= state.commit",
+    ): (run_leased_seed, 42),
+    Mutant(
+        "leased-read-ends-early",
+        "A waiting leased read runs when anything is executed.",
+        ReadLease,
+        "finish",
+        " and self.waiting[0][0] <= executed",
+        "",
+    ): (run_leased_seed, 4),
+    Mutant(
+        "lease-below-its-level",
+        "The primary takes a lease although its backups make no promises.",
+        ReadLease,
+        "is_held",
+        " and has_leases(view)",
+        "",
+    ): (run_leased_seed, 47),
+}
