@@ -124,6 +124,12 @@ PAYLOAD_BYTES_MIN: Final = 512
 """UDP payload size that a link must carry. Every packet that cannot be fragmented fits in it."""
 PINGS_OUTSTANDING_MAX: Final = 64
 """Maximum number of unanswered pings per link. The oldest is dropped and counted as lost."""
+REARM_NS: Final = 50_000_000
+"""The least time between two postponements of a driver's timer, which is harmless if it is early.
+
+Moving it for each message would slow a busy node. Never moving it would wake an idle node once
+more for each token and each pong.
+"""
 PAUSE_NS_MIN: Final = 100_000_000
 """Minimum lateness of a timer that counts as a pause of the process."""
 HEARTBEATS_OUTSTANDING_MAX: Final = 1_024

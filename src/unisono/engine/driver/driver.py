@@ -31,6 +31,7 @@ from unisono.engine.ipc_interface import (
     ResumeClients,
     ResumeControlClients,
 )
+from unisono.engine.limits import REARM_NS
 from unisono.engine.net.links.events import DIRECT_PREFIX
 from unisono.engine.net.sockets.interface import Transport
 from unisono.engine.ring_interface import Discard, SendAll, SendTo
@@ -51,6 +52,7 @@ class NodeDriver:
     """The event-loop driver of one node core. Set `transport` before starting the ring."""
 
     __slots__ = (
+        "_armed_at", "_rearm_at",
         "_armed_ns", "_clock", "_core", "_flush", "_handlers", "_has_external_clients",
         "_has_ring_input", "_is_batch_open", "_is_running", "_is_scheduled", "_is_stopped", "_loop",
         "_may_yield", "_notify", "_on_failure", "_on_log", "_sent_ns", "_timer", "on_direct",
@@ -95,7 +97,7 @@ class NodeDriver:
         self._clock = cast("Callable[[], Nanos]", clock)
         self._loop = loop
         self._timer: asyncio.Handle | None = None
-        self._armed_ns = 0
+        self._armed_ns = self._armed_at = self._rearm_at = 0
         self._sent_ns = 0
         self._has_ring_input = False
         """Whether datagrams have been processed since the effects were last executed."""
@@ -227,6 +229,11 @@ class NodeDriver:
         except Exception as error:  # noqa: BLE001  the ring shares the transport's state
             self._fail(error)
 
+    @property
+    def timer_due_ns(self) -> int:
+        """When the timer fires, on the driver's clock. It is 0 until the ring has started."""
+        return max(self._armed_ns, self._armed_at)
+
     def run(self) -> None:
         """Execute all pending effects."""
         self._run(self._clock())
@@ -274,15 +281,16 @@ class NodeDriver:
         self._on_failure(error)
 
     def _arm_timer(self, now: Nanos) -> None:
-        """Ensure that the timer fires no later than the next deadline. Firing early is harmless."""
+        """Ensure that the timer fires no later than the next deadline."""
         due = self._core.deadline()
         if due is None:
             return
         if self._timer is not None:
-            if self._armed_ns <= due:
+            if self._armed_ns <= due and (now < self._rearm_at or self._armed_ns == due):
                 return
+            self._rearm_at = now + REARM_NS
             self._timer.cancel()
-        self._armed_ns = due
+        self._armed_ns, self._armed_at = due, now
         if due <= now:
             self._timer = self._loop.call_soon(self._on_timer)
         else:

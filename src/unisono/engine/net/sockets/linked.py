@@ -17,7 +17,12 @@ from unisono._base.ids import MS, SECOND, Buffer, Nanos, NodeId
 from unisono._base.log_events import Log, LogEvent
 from unisono._os.linux.sockets import SocketAddress
 from unisono.engine.config.settings import KNET, LinkSettings, NodeSettings, Settings
-from unisono.engine.limits import PAUSE_NS_MIN, ROUNDS_PER_ITERATION_MAX, ROUTE_CACHE_ENTRIES_MAX
+from unisono.engine.limits import (
+    PAUSE_NS_MIN,
+    REARM_NS,
+    ROUNDS_PER_ITERATION_MAX,
+    ROUTE_CACHE_ENTRIES_MAX,
+)
 from unisono.engine.net.links.events import (
     ALL_NODES,
     Begin,
@@ -95,7 +100,7 @@ class LinkedTransport:
         "_armed_ns", "_clock", "_closed", "_deferred", "_dscp", "_handlers", "_is_knet", "_links",
         "_loop", "_machine", "_me", "_nodes", "_on_failure", "_on_log", "_on_peer_exit",
         "_open_errors", "_pause_ns", "_poll_timer", "_receive", "_retry_timer", "_routes", "_timer",
-        "_wanted", "counters",
+        "_rearm_at", "_wanted", "counters",
     )  # fmt: skip
 
     def __init__(
@@ -130,7 +135,7 @@ class LinkedTransport:
         self._pause_ns = settings.ring.token_timeout_ns // 2
         self._closed = False
         self._timer: asyncio.Handle | None = None
-        self._armed_ns = _NEVER
+        self._armed_ns, self._rearm_at = _NEVER, 0
         self._poll_timer: asyncio.TimerHandle | None = None
         self._retry_timer: asyncio.TimerHandle | None = None
         self._open_errors: dict[int, str] = {}
@@ -487,8 +492,9 @@ class LinkedTransport:
         if due is None:
             return
         if self._timer is not None:
-            if self._armed_ns <= due:
+            if self._armed_ns <= due and (now < self._rearm_at or self._armed_ns == due):
                 return
+            self._rearm_at = now + REARM_NS
             self._timer.cancel()
         self._armed_ns = max(due, now)
         if due <= now:
