@@ -13,6 +13,7 @@ from typing import Final, TypeAlias, TypeVar
 from unisono._base.errors import StorageError
 from unisono._base.inline_calls import run_inline
 from unisono._os import forks, native
+from unisono._os.ticks import until_tick
 from unisono.replication.interfaces import FilesLost, Loader, Store
 from unisono.replication.protocol.settings import Space
 from unisono.replication.protocol.storage import Contents, Transaction, Volume
@@ -85,7 +86,7 @@ class ThreadedStore:
                     f"the data in {self.location} has been deleted, moved or replaced: put it "
                     "back, or restart with an empty directory if the others have the data"
                 )
-            await asyncio.sleep(FILE_CHECK_SECONDS)
+            await asyncio.sleep(until_tick(FILE_CHECK_SECONDS))
 
     def begin_write(self, transaction: Transaction, done: _Done) -> None:
         """Start a `write`, and have the loop call `done` with its error or None."""

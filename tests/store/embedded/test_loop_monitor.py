@@ -4,6 +4,7 @@ import asyncio
 import sys
 import threading
 import time
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -15,10 +16,6 @@ from unisono.store.embedded.loop_monitor import LoopMonitor, Sample, unwatch_loo
 SECONDS_MAX = 20.0
 TIMEOUT_SECONDS = 0.2
 """The warning is logged after half of this time."""
-
-
-def has_peers() -> bool:
-    return True
 
 
 def compute_until(caplog: pytest.LogCaptureFixture, words: str, blocked: threading.Event) -> None:
@@ -39,14 +36,15 @@ async def test_blocking_line_is_reported_once(
         return Sample(*sample(monitor, before)[:3])  # and it may starve this process
 
     monkeypatch.setattr(loop_monitor.LoopMonitor, "_sample", sample_once_blocked)
-    watch_loop(TIMEOUT_SECONDS, has_peers)
-    watch_loop(TIMEOUT_SECONDS, has_peers)
+    timer_due = partial(float, time.monotonic())
+    watch_loop(TIMEOUT_SECONDS, timer_due)
+    watch_loop(TIMEOUT_SECONDS, timer_due)
     try:
         compute_until(caplog, "The event loop has been blocked", blocked)
-        unwatch_loop(has_peers)
+        unwatch_loop(timer_due)
         assert loop_monitor._monitors, "the second reference keeps the monitor alive"
     finally:
-        unwatch_loop(has_peers)
+        unwatch_loop(timer_due)
     assert not loop_monitor._monitors
     (line,) = (record.message for record in caplog.records)
     assert "compute_until (test_loop_monitor.py:" in line
@@ -56,18 +54,17 @@ async def test_blocking_line_is_reported_once(
 async def test_lone_member_may_block(caplog: pytest.LogCaptureFixture) -> None:
     checks: list[None] = []
 
-    def is_alone_so_far() -> bool:
+    def is_alone_so_far() -> None:
         checks.append(None)
-        return False
 
     watch_loop(0.02, is_alone_so_far)
     try:
         end = time.monotonic() + SECONDS_MAX
-        while len(checks) < 2 and time.monotonic() < end:
+        while len(checks) < 6 and time.monotonic() < end:
             sum(range(1000))
     finally:
         unwatch_loop(is_alone_so_far)
-    assert len(checks) >= 2
+    assert len(checks) >= 6
     assert not caplog.records
 
 
@@ -93,8 +90,21 @@ def judge(*changes: dict[str, Any]) -> None:
             [{"at": 0.5, "sleeps": 2}, *({"at": n / 10} for n in range(6, 12))],
             ["not scheduled", "has been blocked"],
         ),
+        ([{"at": 0.32, "sleeps": 2, "heartbeat_at": 0.3, "extra_sleep": 0.2}], []),
+        ([{"at": 0.4, "sleeps": 2, "extra_sleep": 0.2}], ["not scheduled for 0.3 s"]),
     ],
-    ids=["stopped", "resumed", "throttled", "queued", "blocked", "gil", "unknown", "both"],
+    ids=[
+        "stopped",
+        "resumed",
+        "throttled",
+        "queued",
+        "blocked",
+        "gil",
+        "unknown",
+        "both",
+        "idle",
+        "stopped_while_idle",
+    ],
 )
 async def test_only_time_in_which_the_process_could_run_is_blamed_on_code(
     caplog: pytest.LogCaptureFixture, samples: list[dict[str, Any]], expected: list[str]

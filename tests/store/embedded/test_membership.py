@@ -21,6 +21,8 @@ class FormingMember:
 
     def __init__(self, awaited: list[NodeId]) -> None:
         self.awaited = awaited
+        self.forming = asyncio.Event()
+        self.forming.set()
         self.given_up: set[NodeId] = set()
 
     @property

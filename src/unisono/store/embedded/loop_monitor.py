@@ -2,7 +2,9 @@
 
 A blocked loop cannot report on itself, so a thread does, once per stall and while the stall is
 still in progress. There is one thread per loop, which exits with the loop's last embedded member.
-The monitor only logs; it is the other members that remove an unresponsive one.
+A member's ring always has a timer running, so the loop needs no heartbeat of its own: it is
+stalled if that timer is overdue, and the thread sleeps until it could be. The monitor only logs; it
+is the other members that remove an unresponsive one.
 
 Time in which the process was not scheduled does not count as blocked, since the line that happened
 to be running is innocent. It has a warning of its own, whose repeats are summarised.
@@ -10,6 +12,7 @@ to be running is innocent. It has a warning of its own, whose repeats are summar
 
 import asyncio
 import math
+import os
 import resource
 import sys
 import sysconfig
@@ -31,7 +34,10 @@ LATE_HEARTBEATS: Final = 2
 
 A stall is noticed up to two intervals after that, so the warning precedes the member's exclusion.
 """
+SAMPLE_CPU_SECONDS: Final = 0.01
+"""While nothing is late, a sample stays the baseline until the process has used this much CPU."""
 SUMMARY_SECONDS: Final = 600.0
+_STAT_BYTES_MAX: Final = 4096
 _QUEUED: Final = "it waited for a processor, because the host is busy or a CPU quota is used up"
 _STOPPED: Final = "it was stopped, frozen or swapped out, or its host or VM was paused or busy"
 LIBRARY_PATHS: Final = (
@@ -41,8 +47,11 @@ LIBRARY_PATHS: Final = (
     "<frozen",
 )
 """Path prefixes of code that is not part of the application."""
-HasPeers: TypeAlias = Callable[[], bool]
-"""Returns whether a member knows of any others. A lone member may block for as long as it likes."""
+TimerDue: TypeAlias = Callable[[], float | None]
+"""Returns when a member's timer fires, in `time.monotonic` seconds.
+
+It returns None for a lone member, which may block for as long as it likes.
+"""
 
 
 class Sample(NamedTuple):
@@ -50,6 +59,7 @@ class Sample(NamedTuple):
 
     at: float
     heartbeat_at: float
+    """One interval before the loop's next timer."""
     frame: FrameType | None
     sleeps: int | None = None
     """How often the monitor's thread has gone to sleep, or None if the system does not say."""
@@ -59,14 +69,16 @@ class Sample(NamedTuple):
     """The total of that thread's completed waits for a processor, including throttling."""
     is_queued: bool = False
     """Whether it has been waiting for one since the previous sample."""
+    extra_sleep: float = 0.0
+    """How much longer than one interval the monitor's thread has slept on purpose."""
 
 
 class LoopMonitor:
     """A stall detector for one event loop, shared by all members on that loop."""
 
     __slots__ = (
-        "_heartbeat_at", "_heartbeat_seconds", "_loop", "_members", "_stop_event", "_thread",
-        "_thread_id", "_timeout_seconds", "_timer", "_task", "_excused_seconds", "_blamed_at",
+        "_heartbeat_seconds", "_loop", "_members", "_stop_event", "_thread",
+        "_thread_id", "_timeout_seconds", "_task", "_excused_seconds", "_blamed_at",
         "_last_absence", "_absences", "_summary_at",
     )  # fmt: skip
 
@@ -80,8 +92,7 @@ class LoopMonitor:
         self._heartbeat_seconds = min(
             timeout_seconds / HEARTBEATS_PER_TIMEOUT, HEARTBEAT_SECONDS_MAX
         )
-        self._heartbeat_at = time.monotonic()
-        self._members: list[HasPeers] = []
+        self._members: list[TimerDue] = []
         self._stop_event = threading.Event()
         self._thread_id = threading.get_ident()
         self._task = Path(f"/proc/self/task/{threading.get_native_id()}")
@@ -89,56 +100,69 @@ class LoopMonitor:
         """For how long the process has not been scheduled since the last heartbeat."""
         self._blamed_at = self._summary_at = -math.inf
         self._absences, self._last_absence = 0, ""
-        self._timer: asyncio.TimerHandle | None = None
         # A daemon thread, so that it does not delay a process that exits without cleaning up.
         self._thread = threading.Thread(target=self._run, name="unisono-loop-watch", daemon=True)
 
-    def acquire(self, has_peers: HasPeers) -> None:
+    def acquire(self, timer_due: TimerDue) -> None:
         """Add a reference, starting the monitor if it is the first."""
-        self._members.append(has_peers)
+        self._members.append(timer_due)
         if len(self._members) == 1:
-            self._heartbeat()
             self._thread.start()
 
-    def release(self, has_peers: HasPeers) -> bool:
+    def release(self, timer_due: TimerDue) -> bool:
         """Drop a reference. If it was the last, stop the monitor and return True."""
-        self._members.remove(has_peers)
+        self._members.remove(timer_due)
         if self._members:
             return False
-        if self._timer is not None:
-            self._timer.cancel()
         self._stop_event.set()
         return True
 
-    def _heartbeat(self) -> None:
-        self._heartbeat_at = time.monotonic()
-        self._timer = self._loop.call_later(self._heartbeat_seconds, self._heartbeat)
-
     def _run(self) -> None:
-        before = self._sample(None)
-        while not self._stop_event.wait(self._heartbeat_seconds):
+        before, interval, extra = self._sample(None), self._heartbeat_seconds, 0.0
+        slept_at, sampled_cpu = before.at, time.process_time()
+        while not self._stop_event.wait(interval + extra):
             if self._loop.is_closed():  # the member was never stopped
                 return
-            sample = self._sample(before)
-            if any(each() for each in [*self._members]):
-                self._judge(before, sample)
-            before = sample = sample._replace(frame=None)  # a frame keeps its variables alive
+            now, due, cpu = time.monotonic(), self._timer_due(), time.process_time()
+            ahead = math.inf if due is None else due - now
+            is_on_time = ahead > 0 and now - slept_at < 1.5 * interval + extra
+            if not is_on_time or cpu - sampled_cpu > SAMPLE_CPU_SECONDS:
+                sample, sampled_cpu = self._sample(before), cpu
+                if due is not None:
+                    self._judge(before._replace(at=slept_at), sample._replace(extra_sleep=extra))
+                now = sample.at
+                before = sample = sample._replace(frame=None)  # a frame keeps its variables alive
+            # The margin skips a timer that is about to fire, such as that of the token's hold.
+            slept_at, extra = now, min(ahead + interval / 4, 2 * interval) if ahead > 0 else 0.0
+
+    def _timer_due(self) -> float | None:
+        return min(filter(None, [each() for each in [*self._members]]), default=None)
 
     def _sample(self, before: Sample | None) -> Sample:
         # This comes first, because reading a file releases the GIL and lets the loop move on.
         frame = sys._current_frames().get(self._thread_id)
-        sample = Sample(time.monotonic(), self._heartbeat_at, frame)
+        now = time.monotonic()
+        sample = Sample(now, (self._timer_due() or now) - self._heartbeat_seconds, frame)
         with suppress(AttributeError, OSError):  # only Linux has these
             sample = sample._replace(sleeps=resource.getrusage(resource.RUSAGE_THREAD).ru_nvcsw)
-            ran, queued, _ = (int(x) / 1e9 for x in (self._task / "schedstat").read_bytes().split())
+            ran, queued, _ = (int(x) / 1e9 for x in self._read("schedstat").split())
             is_idle = before is not None and ran == before.ran > 0
-            is_queued = is_idle and b") R " in (self._task / "stat").read_bytes()
+            is_queued = is_idle and b") R " in self._read("stat")
             sample = sample._replace(ran=ran, queued=queued, is_queued=is_queued)
         return sample
+
+    def _read(self, name: str) -> bytes:
+        file = os.open(f"{self._task}/{name}", os.O_RDONLY)  # pathlib would double a sample's cost
+        try:
+            return os.read(file, _STAT_BYTES_MAX)
+        finally:
+            os.close(file)
 
     def _judge(self, before: Sample, sample: Sample) -> None:
         interval, elapsed = self._heartbeat_seconds, sample.at - before.at
         limit, late = LATE_HEARTBEATS * interval, elapsed - interval
+        if late - sample.extra_sleep < interval / 2:  # or else a stop may have begun in that sleep
+            late -= sample.extra_sleep
         # This thread is also late if C code holds the GIL. But then it keeps waking to ask for it.
         sleeps = (sample.sleeps or 0) - (before.sleeps or 0)
         stopped = late - sleeps * sys.getswitchinterval() if sample.sleeps else 0.0
@@ -195,16 +219,16 @@ def describe_frame(frame: FrameType) -> str:
 _monitors: Final[dict[asyncio.AbstractEventLoop, LoopMonitor]] = {}
 
 
-def watch_loop(timeout_seconds: float, has_peers: HasPeers) -> None:
+def watch_loop(timeout_seconds: float, timer_due: TimerDue) -> None:
     """Monitor the running loop on behalf of a member, until it calls `unwatch_loop`."""
     loop = asyncio.get_running_loop()
     if loop not in _monitors:
         _monitors[loop] = LoopMonitor(loop, timeout_seconds)
-    _monitors[loop].acquire(has_peers)
+    _monitors[loop].acquire(timer_due)
 
 
-def unwatch_loop(has_peers: HasPeers) -> None:
+def unwatch_loop(timer_due: TimerDue) -> None:
     """Release a member's reference to the running loop's monitor."""
     loop = asyncio.get_running_loop()
-    if _monitors[loop].release(has_peers):
+    if _monitors[loop].release(timer_due):
         del _monitors[loop]

@@ -54,6 +54,7 @@ from unisono.engine.net.links.events import DIRECT_PREFIX
 from unisono.engine.net.sockets.linked import LinkedTransport
 from unisono.engine.ring_interface import Leave, Left, NodeDown
 from unisono.engine.totem import Start
+from unisono.engine.totem.context import State
 from unisono.engine.wire.stream_protocol import ToClient, Verb
 from unisono.replication.interfaces import DirectChannel, DirectReceiver
 from unisono.replication.protocol.configuration import ProcessId
@@ -93,6 +94,8 @@ class RingMember:
         """Resolves when the first configuration is agreed."""
         self.stopped: asyncio.Future[str] = loop.create_future()
         """Resolves to the reason why the member stopped."""
+        self.forming = asyncio.Event()
+        """Is set while the members of the next ring are being gathered."""
         self._is_watched = False
         """Whether this member holds a reference to the loop monitor and the background log."""
         self._leave_timer: asyncio.TimerHandle | None = None
@@ -143,7 +146,7 @@ class RingMember:
         self._driver.on_direct_end = self.direct.on_batch_end
         self._observer.start()
         forks.watch(self)
-        watch_loop(self.hang_seconds_max, self._has_peers)
+        watch_loop(self.hang_seconds_max, self._timer_due)
         BACKGROUND_LOG.acquire()
         self._is_watched = True
         self._driver.submit(Start())
@@ -165,7 +168,7 @@ class RingMember:
             self._leave_timer.cancel()
         if self._is_watched:
             self._is_watched = False
-            unwatch_loop(self._has_peers)
+            unwatch_loop(self._timer_due)
             BACKGROUND_LOG.release()
         self._driver.stop()
         self._observer.close()
@@ -242,6 +245,10 @@ class RingMember:
     def _has_peers(self) -> bool:
         return len(self._settings.nodes) > 1
 
+    def _timer_due(self) -> float | None:
+        due_ns = self._driver.timer_due_ns
+        return due_ns / SECOND if due_ns and self._has_peers() else None
+
     def _status_report(self) -> DaemonStatus:
         """Return the member's section of the status report, with the same keys as a daemon's."""
         return {
@@ -293,6 +300,11 @@ class RingMember:
     def _write_log(self, entry: Log) -> None:
         if entry.event is LogEvent.MEMBERS_AGREED and not self.formed.done():
             self.formed.set_result(None)
+        if entry.event is LogEvent.STATE_ENTERED:
+            if self._totem.state is State.GATHER:
+                self.forming.set()
+            else:
+                self.forming.clear()
         if entry.event is not LogEvent.PAUSE_DETECTED or self._has_peers():
             self._log.on_log(entry)
 

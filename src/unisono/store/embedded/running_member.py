@@ -482,15 +482,14 @@ class PeerTracker:
 
         The ring's own timeout is much longer, because it is meant for members that may be alive.
         """
-        before: set[NodeId] = set()
-        while True:
+        while await self._member.forming.wait():
+            before = self._awaited_unconnected()
             await asyncio.sleep(UNCONNECTED_WAIT_SECONDS)
-            awaited = {
-                node for node in self._member.awaited if not self._members.is_connected(node)
-            }
-            for node in awaited & before:
+            for node in self._awaited_unconnected() & before:
                 self._member.stop_waiting_for(node)
-            before = awaited
+
+    def _awaited_unconnected(self) -> set[NodeId]:
+        return {node for node in self._member.awaited if not self._members.is_connected(node)}
 
     async def _refresh_periodically(self) -> None:
         while True:

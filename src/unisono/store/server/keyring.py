@@ -21,6 +21,7 @@ from msgspec import Struct, msgpack
 from unisono._base.crypto import derive
 from unisono._base.errors import ConfigError, StorageError, UsageError
 from unisono._os.linux.key_file import read_cluster_key, read_cluster_keys
+from unisono._os.ticks import until_tick
 from unisono.engine.wire.stream_protocol import Verb
 from unisono.replication.keys import GroupKeys, Reloader
 from unisono.replication.storage.layout import OLD_KEYS_NAME
@@ -127,7 +128,7 @@ class Keyring(GroupKeys):
     async def _poll(self, path: Path) -> None:
         reloader = Reloader(partial(read_cluster_keys, path), self.update)
         while True:
-            await asyncio.sleep(POLL_SECONDS)
+            await asyncio.sleep(until_tick(POLL_SECONDS))
             await reloader.reload(
                 lambda error: LOG.warning("Keeping the previous contents of %s: %s", path, error)
             )

@@ -30,6 +30,7 @@ from unisono._daemon.time_shares import Demand, Stopwatch
 from unisono._os import forks
 from unisono._os.linux.cpu_quota import THROTTLED_SHARE_MIN, list_quotas
 from unisono._os.linux.memory import read_memory_limit, read_resident_bytes
+from unisono._os.ticks import until_tick
 from unisono.replication.driver import LOG, ReplicaDriver
 from unisono.replication.events import Synced
 from unisono.replication.host import Host
@@ -173,6 +174,8 @@ class Member:
         self.executions: dict[tuple[int, int, int], Execution] = {}
         """The writes that the gateways have submitted, by lease, attempt and number."""
         self._task: asyncio.Task[None] | None = None
+        self.status_changed = asyncio.Event()
+        """Set when `is_synced`, `error` or `has_ended` changes. Its one waiter clears it."""
         self._closing = asyncio.Event()
         self._end_reason: Exception | None = None
         self._searches_until = inf
@@ -480,6 +483,7 @@ class Member:
         """Handle a change of `is_synced`, `error` or `has_ended`."""
         if self.is_stopping:
             self._closing.set()
+        self.status_changed.set()
         self.expiry.on_status()
         self.renewals.on_status()
         self._update_gateways()
@@ -618,7 +622,7 @@ class CapacityMonitor:
             while await self._measure():
                 self._is_fresh.set()
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(VOLUME_POLL_SECONDS):
+                    async with asyncio.timeout(until_tick(VOLUME_POLL_SECONDS)):
                         await self._is_due.wait()
         except Exception as error:  # noqa: BLE001  # the driver raises it again
             self._driver.abort(error)

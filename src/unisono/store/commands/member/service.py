@@ -287,6 +287,9 @@ class _Service:
         while not member.has_ended:
             if (current := health.explain() or "ready") != status:
                 readiness.update(status := current)
+            if member.is_synced:  # otherwise, the reason can change without notice
+                member.status_changed.clear()
+                await member.status_changed.wait()
             await asyncio.sleep(STATUS_POLL_SECONDS)
         raise UnisonoError(f"the replica has failed: {member.error}")
 

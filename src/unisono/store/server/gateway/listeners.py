@@ -42,6 +42,7 @@ from unisono._os.linux.syscalls import memfd_create
 from unisono._os.lobby import Lobby, limit_descriptors, source_of
 from unisono._os.peer_guard import PeerGuard
 from unisono._os.socket_driver import Socket, WatchedSocket
+from unisono._os.ticks import until_tick
 from unisono._os.trusted_path import Role, check_path
 from unisono._os.wall_clock import wall_time
 from unisono.replication.driver import LOG
@@ -67,7 +68,7 @@ from unisono.store.wire.tls import (
     name_authority,
 )
 
-SOCKET_POLL_SECONDS: Final = 0.5
+SOCKET_POLL_SECONDS: Final = 1.0
 REMEMBERED_MAX: Final = 1024
 """How many credentials of past clients are kept, to warn before their key is removed."""
 _TCP_ESTABLISHED: Final = 1
@@ -163,7 +164,9 @@ class SocketKeeper:
                     problem = f"the socket {self._path} has gone"
                     member.driver.abort(ConfigError(f"{problem}: {error.strerror or error}"))
             was_lost = is_lost and not was_lost
-            await asyncio.sleep(SOCKET_POLL_SECONDS)
+            await asyncio.sleep(
+                SOCKET_POLL_SECONDS / 2 if was_lost else until_tick(SOCKET_POLL_SECONDS)
+            )
 
     async def _repair(self, adopt: Callable[[socket.socket], None]) -> None:
         await asyncio.to_thread(self._restore_directory)

@@ -24,6 +24,7 @@ from unisono._base.inline_calls import run_inline
 from unisono._daemon.time_shares import Budget, Demand
 from unisono._os.lease_host import lease_host
 from unisono._os.socket_driver import SEND_FLAGS, Socket, Watcher
+from unisono._os.ticks import until_tick
 from unisono._os.wall_clock import wall_time
 from unisono.replication.driver import KeyMissing
 from unisono.replication.levels import READ_LEASE_LEVEL
@@ -75,7 +76,8 @@ class Gateway:
         self.is_stopping = False
         self._level = member.catalog.level
         self.status_frame = self._encode_status()
-        self._liveness = self._loop.call_later(LIVENESS_INTERVAL_SECONDS, self._check_liveness)
+        self._liveness: asyncio.TimerHandle | None = None
+        self._schedule_liveness()
         member.attach(self)
 
     async def drain(self) -> None:
@@ -93,7 +95,8 @@ class Gateway:
         """Disconnect all clients, which then move to other members."""
         self.is_stopping = True
         self.member.detach(self)
-        self._liveness.cancel()
+        if self._liveness is not None:
+            self._liveness.cancel()
         for connection in [*self.connections]:
             connection.refuse(*self._explain_closing())
 
@@ -177,6 +180,7 @@ class Gateway:
             next(reversed(largest.connections)).refuse(CsError.NO_RESOURCES, reason)
         connection = Connection(self, stream, identity, client)
         self.connections[connection] = identity.connections[connection] = None
+        self._schedule_liveness()
 
     def dial(self) -> Socket:
         """Return a connection for a client on the member's own event loop. Raises OSError."""
@@ -191,6 +195,7 @@ class Gateway:
         client = Principal(EMBEDDED_NAME, UNRESTRICTED, self.host_name, self.origin.pid)
         connection = Connection(self, stream, self._own_identity, client)
         self.connections[connection] = self._own_identity.connections[connection] = None
+        self._schedule_liveness()
 
     def reject(self, stream: Socket, client: Principal, reason: str) -> None:
         """Turn away a peer that may not use this member."""
@@ -221,8 +226,15 @@ class Gateway:
         """Discard a connection."""
         del self.connections[connection], connection.identity.connections[connection]
 
+    def _schedule_liveness(self) -> None:
+        is_waiting = not (self.member.is_synced or self.is_stopping)
+        if (is_waiting or self.connections or self._identities) and self._liveness is None:
+            delay = until_tick(LIVENESS_INTERVAL_SECONDS)
+            self._liveness = self._loop.call_later(delay, self._check_liveness)
+
     def _check_liveness(self) -> None:
-        self._liveness = self._loop.call_later(LIVENESS_INTERVAL_SECONDS, self._check_liveness)
+        self._liveness = None
+        self._schedule_liveness()
         if not self.member.is_synced:
             self.on_status()  # a new member's time for finding the others may be up
         now_ns = wall_time()
@@ -245,6 +257,7 @@ class Gateway:
 
     def on_status(self) -> None:
         """Report a change of the member's status."""
+        self._schedule_liveness()
         if self.member.has_ended:
             self.close()
         current = self._encode_status(), self.member.catalog.level
