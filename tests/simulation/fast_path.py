@@ -11,7 +11,6 @@ from collections.abc import Callable
 from enum import Enum
 from functools import cache
 from random import Random
-from types import MethodType
 from typing import Any, Final
 
 from unisono._base.ids import Buffer, Nanos, NodeId
@@ -178,7 +177,7 @@ def _state_of(value: object, memo: dict[int, object]) -> object:
     memo[id(value)] = {
         name: _state_of(part, memo)
         for name in _compared_slots(cls)
-        if not isinstance(part := getattr(value, name), MethodType)
+        if not callable(part := getattr(value, name))
     }
     return memo[id(value)]
 

@@ -166,7 +166,9 @@ class RingInstalled:
     ring: RingId
     members: tuple[NodeId, ...]
     is_synced: bool = False
-    """Set in a second notification, which a large cluster sends after synchronisation."""
+    """Set in a second notification, which a large or quiet ring sends after synchronisation."""
+    is_quiet: bool = False
+    """Set in that notification if the ring's level lets the token replace pings."""
 
 
 @event

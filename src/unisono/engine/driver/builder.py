@@ -88,6 +88,7 @@ def build_node(
         ring_seq,
         reserved=reserved,
         known=None if is_dynamic else [node.node_id for node in settings.nodes],
+        list_nodes=lambda: (node.node_id for node in get_settings().nodes),
         jitter=random.random(),
     )
     service_settings = _with_placeholder_nodes(settings) if is_dynamic else settings

@@ -5,7 +5,7 @@ state change goes through the transition table in `ring`. `TotemFastPath` bypass
 small message, and for a token visit with nothing to repair.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import TypeAlias, assert_never
 
 from unisono._base.errors import WireError
@@ -104,6 +104,7 @@ class Totem:
         ring_seq: The initial ring sequence number; see `next_incarnation`.
         reserved: The ring sequence reservation on disk, or None if the node stores none.
         known: The nodes that may join, or None to allow any.
+        list_nodes: Returns the nodes that a multicast currently reaches, if `known` is None.
         jitter: The fraction (0 to 1) of send_join by which this node delays its joins.
     """
 
@@ -127,6 +128,7 @@ class Totem:
         *,
         reserved: int | None = None,
         known: Collection[NodeId] | None = None,
+        list_nodes: Callable[[], Iterable[NodeId]] = tuple,
         jitter: float = 0.0,
     ) -> None:
         context = self._context = Context(settings, node_id)
@@ -142,6 +144,7 @@ class Totem:
             self._delivery,
             store,
             known=known,
+            list_nodes=list_nodes,
             jitter=jitter,
             reserved=reserved,
         )
@@ -372,7 +375,7 @@ class Totem:
         ring = self._ring
         self._delivery.sync_finished(request.ring)
         if request.ring == ring.id and ring.state is State.OPERATIONAL:
-            ring.sync_finished(now)
+            ring.sync_finished(request.level, now)
             self._visit.sync_finished(request, now)
 
     # -- dispatch ---------------------------------------------------------------------------------

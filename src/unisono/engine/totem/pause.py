@@ -41,6 +41,12 @@ class PauseDetector:
         interval = self._context.settings.token_timeout_ns // TICKS_PER_TOKEN_TIMEOUT
         self._context.timers.deadlines[Timer.PAUSE_TICK] = now + interval
 
+    def tick_early(self, now: Nanos) -> None:
+        """Tick now if the next tick is near, which saves an idle node a wake-up."""
+        due = self._context.timers.deadlines[Timer.PAUSE_TICK]
+        if now < due < now + (due - self._ticked_at) // 4:
+            self.tick(now)
+
     def reconfigure(self, now: Nanos) -> None:
         """Restart a pending tick, which would look like a pause under a shorter token timeout."""
         if now < self._context.timers.deadlines[Timer.PAUSE_TICK] != NEVER:

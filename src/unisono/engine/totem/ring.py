@@ -6,7 +6,7 @@ guarantees termination. See memb_join_process, message_handler_memb_* and memb_s
 exec/totemsrp.c.
 """
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final, TypeAlias
 
 from unisono._base.ids import MS, NO_NODE, NO_RING, Nanos, NodeId, RingId, RingSeq, seq_less
@@ -44,6 +44,7 @@ from unisono.engine.totem.wire import (
     encode_join,
     encode_merge_detect,
 )
+from unisono.engine.wire.announcement import QUIET_LEVEL
 
 LEAVE_COPIES: Final = 2
 """How often the unacknowledged leave message is sent; losing it costs a token timeout."""
@@ -64,6 +65,7 @@ class Ring:
         "_new_members", "_next_join_at", "_ordering", "_parked", "_proc", "_regular", "_revocable",
         "_token_ring_seq", "_visit", "backoff", "id", "known", "leases", "members",
         "pause", "sequence", "state", "_is_proposal_new", "_needed", "progress", "_rejected_in",
+        "_list_nodes",
     )  # fmt: skip
 
     def __init__(
@@ -74,6 +76,7 @@ class Ring:
         store: SortQueue,
         *,
         known: frozenset[NodeId] | None,
+        list_nodes: Callable[[], Iterable[NodeId]],
         jitter: float,
         reserved: int | None,
     ) -> None:
@@ -97,6 +100,7 @@ class Ring:
         """The message store of the last regular configuration."""
         # gather state
         self.known = known
+        self._list_nodes = list_nodes
         self._jitter = jitter
         self._token_ring_seq: int = store.ring.seq
         """The highest ring sequence number seen, after clamping implausible values."""
@@ -146,11 +150,14 @@ class Ring:
         self.state = state
         action(self, now, subject)
 
-    def sync_finished(self, now: Nanos) -> None:
+    def sync_finished(self, level: int, now: Nanos) -> None:
         """Cancel the sync timeout, and tell the leases that clients know the ring."""
         self.leases.on_synced(now)
-        if extra_nodes(self._audience):
-            self._effects.append(RingInstalled(self.id, self.members, is_synced=True))
+        is_quiet = level >= QUIET_LEVEL and self.leases.failover_ns > 0
+        if is_quiet or extra_nodes(self._audience):
+            self._effects.append(
+                RingInstalled(self.id, self.members, is_synced=True, is_quiet=is_quiet)
+            )
         self._schedule_new_terms(now)
         self._deadlines[Timer.SYNC] = NEVER
 
@@ -190,9 +197,17 @@ class Ring:
         """Schedule a merge detect if nothing is multicast, since no other ring can notice us."""
         if token.seq != self._ordering.last_seq and not token.cargo:
             self._deadlines[Timer.MERGE] = NEVER
-        elif self.id.rep == self._me and self._deadlines[Timer.MERGE] == NEVER:
-            if extra_nodes(len(self.members)) and self.known == frozenset(self.members):
-                return  # there is no other ring to find, and many members to wake
+            return
+        if self._ordering.level >= QUIET_LEVEL and not token.cargo:
+            self.pause.tick_early(now)
+        if self.id.rep == self._me and self._deadlines[Timer.MERGE] == NEVER:
+            nodes = self.known
+            if self._ordering.level >= QUIET_LEVEL:
+                nodes = nodes or frozenset(self._list_nodes())
+            elif not extra_nodes(len(self.members)):
+                nodes = None
+            if nodes == frozenset(self.members):
+                return  # there is no other ring to find
             settings = self._context.settings
             # Corosync members abandon their ring on every merge detect.
             silence = self.backoff.merge_delay_ns(settings.consensus_ns)

@@ -15,6 +15,8 @@ RING_LEVELS: Final = Levels(2, 4)
 """The levels of everything that nodes send to each other, beyond what Corosync defines."""
 STORE_VOTE_LEVEL: Final = 3
 """The level from which daemons consider the store's voters when they choose the ring."""
+QUIET_LEVEL: Final = 4
+"""The ring level from which an idle ring sends no needless merge detects, and fewer pings."""
 COROSYNC_LEVEL: Final = 0
 """The level of a ring whose members have only Corosync's protocol in common."""
 RING_PROTOCOL: Final = "ring protocol"

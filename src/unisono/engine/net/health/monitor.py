@@ -159,6 +159,7 @@ class HealthMonitor:
                 self.on_exit(request.node, now)
             case RingInstalled(is_synced=True):
                 self._has_served |= self._exclusions.has_quorum(self._electorate())
+                self._cover_neighbours(request)
             case RingInstalled():
                 self._on_ring(request)
         self._request_evaluation(now)
@@ -185,7 +186,15 @@ class HealthMonitor:
             self._exclusions.stalled_until = Nanos(now + timing.timeout_ns // 2)
             self._request_evaluation(now)
 
+    def _cover_neighbours(self, installed: RingInstalled) -> None:
+        """Let the token replace idle pings. If it is late, the request for it restarts them."""
+        ring = installed.members if installed.is_quiet else ()
+        hops = {*zip(ring, ring[1:] + ring[:1], strict=True)}
+        for node, peer in self._peers.items():
+            peer.links.cover((self._me, node) in hops or (node, self._me) in hops)
+
     def _on_ring(self, installed: RingInstalled) -> None:
+        self._cover_neighbours(installed)
         self._ring_seq = installed.ring.seq
         self._exclusions.members = members = frozenset(installed.members)
         for node, peer in self._peers.items():

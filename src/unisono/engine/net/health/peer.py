@@ -268,7 +268,7 @@ class PeerHealth:
             return Nanos(min(probe_at, self._sampled_at + timing.heartbeat_ns))
         if timing.is_fast and self._is_busy:
             return Nanos(min(probe_at, last + timing.heartbeat_ns))
-        if timing.is_fast and is_successor:
+        if timing.is_fast and is_successor and not self.links.is_covered:
             return Nanos(min(probe_at, last + timing.idle_ns))
         return Nanos(min(probe_at, NEVER))
 

@@ -48,6 +48,8 @@ HOLD_NS_MAX: Final = 80 * SECOND
 """The longest hold-down time, and the healthy period after which it starts over."""
 FAST_PING_NS: Final = 50 * MS
 """The ping interval on a link that is down although the peer is known to be alive."""
+COVERED_PING_NS: Final = 2 * SECOND
+"""The ping interval on an idle link whose heartbeat is the token, well within ust's silence."""
 _SMOOTHING: Final = 8
 """The divisor of the round-trip time's moving average, as in RFC 6298."""
 
@@ -60,7 +62,7 @@ class Link:
         "_last_latency_ns", "_latency", "_outstanding", "_ping_at", "_pings_second", "_pong_streak",
         "_probes", "_resumed_at", "_silent_since", "_timely_at", "_was_late", "answered_at",
         "changes", "config", "heartbeats", "interval_ns", "is_idle", "is_one_way", "is_up",
-        "late_handshakes", "latency_ns", "losses", "path", "quality",
+        "is_covered", "late_handshakes", "latency_ns", "losses", "path", "quality",
     )  # fmt: skip
 
     def __init__(
@@ -98,6 +100,8 @@ class Link:
         """The number of transitions between up and down."""
         self.is_idle = False
         """Whether the link carries almost no traffic."""
+        self.is_covered = False
+        """Whether the token serves as its heartbeat while it is idle; see `Links.cover`."""
         self._is_running = False
         self._outstanding: dict[int, None] = {}
         """The timestamps of the unanswered scheduled heartbeats, oldest first."""
@@ -143,6 +147,10 @@ class Link:
     @property
     def _down_at(self) -> Nanos:
         return Nanos(max(self._timely_at, self._silent_since) + self.config.ping_timeout_ns)
+
+    @property
+    def _idle_ns(self) -> int:
+        return max(self.config.idle_interval_ns, COVERED_PING_NS * self.is_covered)
 
     @property
     def _is_answering(self) -> bool:
@@ -251,10 +259,7 @@ class Link:
 
     def take_postponed_heartbeat(self, frames: int, now: Nanos) -> bool:
         """Return True if a postponed heartbeat is nearly due, and schedule the next one."""
-        if (
-            not self._is_postponed
-            or self._ping_at > now + self.config.idle_interval_ns - self.interval_ns
-        ):
+        if not self._is_postponed or self._ping_at > now + self._idle_ns - self.interval_ns:
             return False
         self._ping_at = now
         return self.take_heartbeat(frames, now)
@@ -262,6 +267,10 @@ class Link:
     def sent_heartbeat(self, time_ns: int, now: Nanos, *, is_scheduled: bool) -> None:
         """Record an outstanding heartbeat. Only scheduled ones can bring the link up."""
         self.heartbeats.sent(time_ns, now)
+        if self.is_covered and self._is_postponed and not is_scheduled:
+            # The token is late or traffic has begun, so the link must time out as usual.
+            self._ping_at = min(self._ping_at, Nanos(now + self.interval_ns))
+            self._silent_since = min(self._silent_since, now)
         if is_scheduled:
             if len(self._outstanding) >= PINGS_OUTSTANDING_MAX:
                 self._forget(next(iter(self._outstanding)))
@@ -324,13 +333,9 @@ class Link:
         """Postpone the next ping if the link is idle, healthy and has a confirmed MTU."""
         is_low_latency = self.latency_ns < self.interval_ns
         if self.is_idle and self.is_up and is_low_latency and not self.path.is_unconfirmed:
-            due = sent + self.config.idle_interval_ns
+            due = sent + self._idle_ns
             # Align all links' pings to share one wake-up. The second end pings with its pong.
-            due += (
-                self.interval_ns // 2
-                if self._pings_second
-                else -(due % self.config.idle_interval_ns)
-            )
+            due += self.interval_ns // 2 if self._pings_second else -(due % self._idle_ns)
             self._ping_at = Nanos(max(self._ping_at, due))
             self._silent_since = Nanos(self._ping_at - self.interval_ns)
             self._is_postponed = True

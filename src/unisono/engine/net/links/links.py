@@ -78,6 +78,7 @@ class Links:
         self.numbers: tuple[int, ...] = tuple(sorted(self._links))
         self.any_up = False
         """Whether any link is up."""
+        self.is_covered = False
         self.unsolicited_pongs = 0
         """The number of pongs that matched no outstanding ping."""
         self.frames_sent = 0
@@ -126,6 +127,7 @@ class Links:
         self._mode = mode
         self._by_priority = _by_priority(self._links)
         self._choice = select_links(self._by_priority, mode)
+        self.cover(self.is_covered)
 
     def set_mtu(self, mtu_bytes: int, mtu_interval_ns: int, now: Nanos) -> None:
         """Apply new path MTU settings, restarting discovery if they have changed."""
@@ -140,6 +142,16 @@ class Links:
         """Adapt the current links to the size of the cluster."""
         for link in self._links.values():
             link.path.node_count = node_count
+
+    def cover(self, is_covered: bool) -> None:
+        """Say whether the ring passes its token to or from the peer, and reports it if it is late.
+
+        An idle link then needs few pings. That takes a single link, since the token tests no spare,
+        and a transport that pings idle links less often anyway.
+        """
+        for link in self._links.values():
+            may_rest = len(self._links) == 1 and link.config.idle_interval_ns > link.interval_ns
+            link.is_covered = self.is_covered = is_covered and may_rest
 
     # -- link selection ----------------------------------------------------------------------------
 

@@ -69,7 +69,7 @@ class SecureTransport:
     __slots__ = (
         "_channels", "_context", "_deadline", "_effects", "_health", "_is_round_robin", "_is_stale",
         "_is_started", "_keys", "_limits", "_no_recipients", "_packet_input", "_recipients",
-        "_sealer",
+        "_sealer", "_idle_recipients",
     )  # fmt: skip
 
     def __init__(self, config: LinkConfig, context: Context, now: Nanos) -> None:
@@ -92,6 +92,8 @@ class SecureTransport:
         """Whether `_deadline` must be recomputed."""
         self._recipients: dict[NodeId, Recipients] = {}
         """Cached recipients by target, cleared by any event other than a frame."""
+        self._idle_recipients: dict[NodeId, Recipients] = {}
+        """The same for the tokens of an idle ring, which do not count as traffic."""
         self._no_recipients = 0
         """The number of frames dropped because no peer had our key."""
         for channel in self._channels.values():
@@ -235,14 +237,17 @@ class SecureTransport:
         self, datagram: bytes, now: Nanos, target: NodeId = ALL_NODES
     ) -> Transmit | None:
         """Encrypt one small datagram directly, or return None if the caller must use `submit`."""
-        recipients = self._recipients.get(target)
+        recipients, count = self._recipients.get(target), 1 + len(datagram) // FRAME_UNIT_BYTES
+        if recipients is None and count == 1 and datagram[:2] != DIRECT_PREFIX:
+            idle = self._idle_recipients.get(target)
+            if idle is not None and idle.links[0].is_idle_token(now):
+                recipients, count = idle, 0
         if recipients is None or self._effects:
             return None
         paths, max_payload, used = recipients
         if len(datagram) + SEAL_BYTES > max_payload:
             return None
         packets = self._sealer.seal(self._keys.current, datagram, max_payload, now, target or None)
-        count = 1 + len(datagram) // FRAME_UNIT_BYTES
         for links in used:
             links.frames_sent += count
         if target and datagram[:2] != DIRECT_PREFIX:
@@ -311,6 +316,7 @@ class SecureTransport:
         """Invalidate the cached recipients and deadline."""
         self._is_stale = True
         self._recipients.clear()
+        self._idle_recipients.clear()
 
     # -- health ------------------------------------------------------------------------------------
 
@@ -365,7 +371,8 @@ class SecureTransport:
         count = len(frames) + max(map(len, frames), default=0) // FRAME_UNIT_BYTES
         is_token = target != ALL_NODES and frames[0][:2] != DIRECT_PREFIX
         if is_token and count == 1 and used[0].is_idle_token(now):
-            self._recipients.pop(target, None)  # the fast path would not start the heartbeats
+            if self._recipients.pop(target, None):  # the fast path would not start the heartbeats
+                self._idle_recipients[target] = recipients
         else:
             for links in used:
                 links.frames_sent += count
