@@ -11,7 +11,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 from unisono.contrib._celery.store import CeleryStore
 from unisono.contrib.celery import Scheduler
-from unisono.contrib.django import SessionStore, UnisonoCache, close_connections
+from unisono.contrib.django import LockError, SessionStore, UnisonoCache, close_connections
 from unisono.store.client.remote.channel import Channel
 from unisono.store.wire.messages import LeasedRead, Read
 from unisono.testing import Store
@@ -73,6 +73,21 @@ def test_cache_lock_never_uses_the_lease(reads: set[bool]) -> None:
     with UnisonoCache("", {"OPTIONS": {"READS": "leased"}}).lock("job", timeout=600) as lock:
         assert lock.locked() and lock.owned() and lock.extend(1)
     assert reads == CONFIRMED
+
+
+def test_entries_are_not_leased_in_the_block_of_a_cache_lock(reads: set[bool]) -> None:
+    """The lock has its own connection, so it can come from a newer primary than the entries."""
+    cache = UnisonoCache("", {})
+    with cache.lock("outer", timeout=600):
+        with cache.lock("inner", timeout=600):
+            assert cache.get("a") is None
+        assert cache.get("a") is None
+    assert reads == CONFIRMED
+    with pytest.raises(LockError), cache.lock("lost", timeout=600) as lock:
+        lock.release()
+    reads.clear()
+    assert cache.get("a") is None
+    assert reads == LEASED
 
 
 @pytest.mark.parametrize(

@@ -18,6 +18,7 @@ import threading
 import time
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
+from contextvars import ContextVar
 from importlib import import_module
 from math import inf
 from threading import Timer
@@ -40,6 +41,8 @@ _PATTERN_SPECIAL: Final = re.compile(r"[*?[\\]")
 _PATTERN_TOKEN: Final = re.compile(r"\[(\^?)((?:\\.|[^]])*)]?|\\?(.)", re.DOTALL)
 _PATTERN_CLASS_ITEM: Final = re.compile(r"\\(.)|(.)(?:-(.))?", re.DOTALL)
 _PATTERN_WILDCARDS: Final = {"*": ".*", "?": "."}
+lock_depth: Final = ContextVar("unisono_cache_locks", default=0)
+"""How many `with` blocks of a `CacheLock` enclose the caller."""
 
 
 class Limits(NamedTuple):
@@ -288,9 +291,11 @@ class CacheLock:
     def __enter__(self) -> Self:
         if not self.acquire():
             raise LockError(f"cannot acquire lock {self.name!r}: it is still held")
+        lock_depth.set(lock_depth.get() + 1)
         return self
 
     def __exit__(self, *_: object) -> None:
+        lock_depth.set(max(lock_depth.get() - 1, 0))  # the block may have begun in another context
         self.release()
 
     def acquire(

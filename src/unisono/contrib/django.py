@@ -22,6 +22,7 @@ from unisono.contrib._django import (
     decode_value,
     encode_value,
     escape_pattern,
+    lock_depth,
 )
 from unisono.store.client.url import DefaultTimeout, resolve_url
 
@@ -93,7 +94,7 @@ class UnisonoCache(BaseCache):
     All threads of a process share their clients, and a forked child opens its own.
 
     Entries are read under the primary's lease, unless `OPTIONS["READS"]`, or else the URL, says
-    "linearizable". Locks and `SessionStore` never are.
+    "linearizable". Locks, entries in the `with` block of a lock, and `SessionStore` never are.
 
     Values are pickled, so every client that can write to the cluster can run code in the
     processes that read the cache. Members never unpickle them.
@@ -277,7 +278,9 @@ class UnisonoCache(BaseCache):
     def _store(self) -> Store:
         options = self._options
         shared = {"credentials": options["CREDENTIALS"], "timeout": self._seconds}
-        cluster = find_connection(self._url, reads=self._reads, **shared)
+        # A lock's holder must see its predecessor's writes, whatever the clocks do.
+        reads = "linearizable" if lock_depth.get() else self._reads
+        cluster = find_connection(self._url, reads=reads, **shared)
         lock_cluster = find_connection(self._url, **shared)  # It connects at its first call.
         return _find_store(cluster, options["NAME"], self._limits, lock_cluster)
 
