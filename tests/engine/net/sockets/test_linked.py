@@ -485,6 +485,21 @@ async def test_process_pause_is_reported_before_input():
         assert len(a.machine.requests_of(Paused)) == 2
 
 
+@pytest.mark.parametrize("moved_ms", [10, 5_000], ids=["overdue too", "still ahead"])
+async def test_send_after_a_pause_does_not_postpone_the_timer_that_reveals_it(moved_ms):
+    with open_nodes(*LOOPBACK[:2]) as (a, _):
+        clock = time.monotonic_ns() - 2_000 * MS
+        a.transport._clock = lambda: clock
+        a.machine.due = Nanos(clock)
+        a.transport.submit(KeysChanged())
+        a.machine.due = Nanos(clock + moved_ms * MS)
+        clock += 2_000 * MS
+        a.transport.send_to(NodeId(2), b"the ring's timer has fired first")
+        await run_loop()
+        assert len(a.machine.requests_of(Paused)) == 1
+        assert LogEvent.TIMER_LATE in [entry.event for entry in a.log_events]
+
+
 @pytest.mark.parametrize("verb", ["receive", "expire", "drain"])
 async def test_machine_error_is_reported_once_and_closes_transport(verb):
     def broken(*_):

@@ -492,7 +492,8 @@ class LinkedTransport:
         if due is None:
             return
         if self._timer is not None:
-            if self._armed_ns <= due and (now < self._rearm_at or self._armed_ns == due):
+            # An overdue timer stays, because it is the only evidence of a pause.
+            if self._armed_ns <= due and not self._rearm_at <= now < self._armed_ns < due:
                 return
             self._rearm_at = now + REARM_NS
             self._timer.cancel()
