@@ -8,8 +8,8 @@ import pytest
 
 from tests.engine.totem.ring import SETTINGS, Ring
 from tests.engine.totem.test_overtime import WatchedCluster, each_transport, make_stock
-from unisono._base.ids import SECOND, Nanos, NodeId
-from unisono._base.log_events import LogEvent
+from unisono._base.ids import MS, SECOND, Nanos, NodeId
+from unisono._base.log_events import Log, LogEvent
 from unisono.engine.core import NodeCore
 from unisono.engine.driver.driver import NodeDriver
 from unisono.engine.ring_interface import Discard, LeaseReceived, ReformRing, SendAll, SendLease
@@ -124,6 +124,26 @@ async def test_driver_drops_the_datagrams_that_it_has_read_already() -> None:
     driver.stop()
     assert two.counters["joins_received"] == joins + 1
     failures.assert_not_called()
+
+
+@pytest.mark.parametrize("is_input_first", [False, True])
+async def test_driver_reports_a_pause_that_the_links_of_an_idle_ring_sleep_through(
+    is_input_first: bool,
+) -> None:
+    """Their timer can be a second away, which is longer than it takes to lose the membership."""
+    due = now = 1
+    core, on_log = Mock(drain=lambda _: [], deadline=lambda: due), Mock()
+    loop = asyncio.get_running_loop()
+    driver = NodeDriver(
+        core, Mock(), on_log=on_log, on_failure=on_log, clock=lambda: now, loop=loop
+    )
+    driver.run()
+    due, now = due + SECOND, now + 700 * MS
+    if is_input_first:
+        driver.received([b"token"], ONE)
+    await asyncio.sleep(0)
+    driver.stop()
+    on_log.assert_called_once_with(Log(LogEvent.TIMER_LATE, 700))
 
 
 @pytest.mark.long

@@ -12,7 +12,7 @@ import os
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, Protocol, cast
 
-from unisono._base.ids import SECOND, Buffer, ClientId, Nanos, NodeId
+from unisono._base.ids import MS, SECOND, Buffer, ClientId, Nanos, NodeId
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.core import NodeCore
 from unisono.engine.ipc.server import Clients
@@ -31,7 +31,7 @@ from unisono.engine.ipc_interface import (
     ResumeClients,
     ResumeControlClients,
 )
-from unisono.engine.limits import REARM_NS
+from unisono.engine.limits import PAUSE_NS_MIN, REARM_NS
 from unisono.engine.net.links.events import DIRECT_PREFIX
 from unisono.engine.net.sockets.interface import Transport
 from unisono.engine.ring_interface import Discard, SendAll, SendTo
@@ -286,7 +286,8 @@ class NodeDriver:
         if due is None:
             return
         if self._timer is not None:
-            if self._armed_ns <= due and (now < self._rearm_at or self._armed_ns == due):
+            # An overdue timer stays, because it is the evidence of a pause.
+            if self._armed_ns <= due and not self._rearm_at <= now < self._armed_ns < due:
                 return
             self._rearm_at = now + REARM_NS
             self._timer.cancel()
@@ -302,6 +303,8 @@ class NodeDriver:
             return
         try:
             now, due = self._clock(), self._core.deadline()
+            if (late_ns := now - self.timer_due_ns) >= PAUSE_NS_MIN:  # idle links would miss it
+                self._on_log(Log(LogEvent.TIMER_LATE, late_ns // MS))
             if due is not None and now < due:  # traffic has moved the deadline
                 self._arm_timer(now)
                 return
