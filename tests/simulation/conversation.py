@@ -1,5 +1,6 @@
 """Short runs in which a fault strikes while the token is carrying messages."""
 
+from dataclasses import replace
 from random import Random
 
 from tests.simulation.fast_path import RandomFastPath
@@ -13,8 +14,11 @@ def run_conversation(seed: int) -> Cluster:
     """Let all nodes send in turn, split the ring or crash a node, and check the outcome."""
     random, quiet = Random(seed), NetworkOptions(delay_mean_ns=20_000)
     nodes = [NodeId(number) for number in range(1, random.randint(2, 7) + 1)]
+    settings = ring_settings(300)
+    if seed % 2:  # as on knet and ust, where the token may take several packets
+        settings = replace(settings, net_mtu_bytes=65_000)
     cluster = Cluster(
-        nodes, seed=str(seed), settings=ring_settings(300), options=quiet, checkers=ring_checkers()
+        nodes, seed=str(seed), settings=settings, options=quiet, checkers=ring_checkers()
     )
     cluster.world.short_way = RandomFastPath(seed)
     for node in nodes:

@@ -12,10 +12,12 @@ RTR_ENTRIES_MAX: Final = 30
 """Maximum number of retransmit requests in a token (RETRANSMIT_ENTRIES_MAX)."""
 STORED_MESSAGES_MAX: Final = 16_384
 """Maximum number of messages stored per ring (QUEUE_RTR_ITEMS_SIZE_MAX)."""
-TOKEN_BYTES_MAX: Final = 1_500
-"""Maximum accepted size of a regular token."""
+TOKEN_BYTES_MAX: Final = 13_500
+"""Maximum accepted size of a regular token. Release 0.5.0 accepts 1,500 bytes."""
 CARGO_BYTES_MAX: Final = 1_024
 """Maximum size of the messages that a token carries. Encrypted, it still fits an MTU of 1280."""
+WIDE_CARGO_BYTES_MAX: Final = 12_000
+"""Maximum size of those messages from ring level 4, while the network is losing nothing."""
 DATAGRAM_BYTES_MAX: Final = 65_535
 """Maximum size of a received UDP payload."""
 MULTICAST_BYTES_MAX: Final = MIB + 64 * KIB

@@ -2,6 +2,7 @@
 
 import sys
 from collections import Counter
+from dataclasses import replace
 from pathlib import Path
 from types import FrameType
 from typing import Any
@@ -18,10 +19,13 @@ from unisono.engine.ipc_interface import ClientConnected, ClientRequest, Notify,
 from unisono.engine.ring_interface import SendAll, SendTo
 from unisono.engine.services import ServiceManager
 from unisono.engine.totem import Start, Totem
+from unisono.engine.totem.wire import is_loaded_token
 from unisono.engine.wire.ipc import cpg
 from unisono.engine.wire.ipc.qb import message_id
 
 CLIENT, PID = ClientId(1), Pid(1000)
+FRAME_BYTES = 65_000
+"""About what knet and ust offer the ring."""
 MESSAGES = 60
 ENGINE = Path(engine.__file__).parent
 REQUEST = memoryview(cpg.encode_mcast(bytes(64), cpg.GUARANTEE_AGREED))
@@ -34,7 +38,7 @@ class Cluster(Harness[Any]):
         super().__init__()
         self.sent = 0
         for number in range(1, count + 1):
-            ring = Totem(SETTINGS, NodeId(number), 0)
+            ring = Totem(replace(SETTINGS, net_mtu_bytes=FRAME_BYTES), NodeId(number), 0)
             self.machines[number] = NodeCore(ring, ServiceManager(settings(number, count)))
             self.submit(number, Start())
         self.run(200)
@@ -113,7 +117,19 @@ def count_calls(nodes: int) -> dict[str, float]:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("nodes", "calls_max"), [(3, 130), (5, 240)])
+@pytest.mark.parametrize(("nodes", "calls_max"), [(3, 130), (5, 150)])
 def test_calls_per_message(nodes: int, calls_max: int) -> None:
     calls = count_calls(nodes)
     assert 0 < sum(calls.values()) <= calls_max, calls
+
+
+def test_clients_are_notified_before_a_loaded_token_leaves() -> None:
+    """Their replies are then more likely to be queued when the token returns."""
+    cluster = Cluster(3)
+    cluster.run_messages(12)
+    cluster.run_until(lambda: is_loaded_token(bytes(cluster.in_flight[0][-1])))
+    _, source, target, token = cluster.in_flight.popleft()
+    core = cluster.machines[target]
+    core.receive(token, source, cluster.now)
+    kinds = [type(effect) for effect in core.drain(cluster.now)]
+    assert kinds.index(NotifyAll) < kinds.index(SendTo)

@@ -11,18 +11,28 @@ from unisono._base.ids import MS, NodeId, RingId, RingSeq
 from unisono.engine.totem import wire
 from unisono.engine.totem.ordering import Slices
 from unisono.engine.totem.sort_queue import SortQueue
+from unisono.engine.wire.announcement import WIDE_TOKEN_LEVEL
 
 ONE = NodeId(1)
+FRAGMENTING_MTU = 65_000
+"""What the transports that fragment report to the ring."""
 RING = RingId(ONE, RingSeq(4))
 
 
 class TalkingRing(Ring):
     """A ring on which every node sends a message whenever its previous one has been delivered."""
 
-    def __init__(self, count: int = 3, size: int = 250, *, all_unisono: bool = True) -> None:
-        super().__init__(
-            count, settings=replace(SETTINGS, merge_ns=30 * MS), all_unisono=all_unisono
-        )
+    def __init__(
+        self,
+        count: int = 3,
+        size: int = 250,
+        *,
+        all_unisono: bool = True,
+        level: int = 0,
+        mtu_bytes: int = SETTINGS.net_mtu_bytes,
+    ) -> None:
+        settings = replace(SETTINGS, merge_ns=30 * MS, net_mtu_bytes=mtu_bytes)
+        super().__init__(count, settings=settings, all_unisono=all_unisono, level=level)
         self.size = size
         self.offered: Counter[int] = Counter()
         self.seen: list[wire.RingMessage] = []
@@ -86,6 +96,36 @@ def test_full_token_is_unloaded_without_gaps() -> None:
     assert ring.count(wire.Mcast)
     assert all(each.aru == each.seq for each in ring.seen if isinstance(each, wire.Token))
     ring.finish()
+
+
+@pytest.mark.parametrize(
+    ("level", "mtu_bytes", "is_carried"),
+    [
+        (WIDE_TOKEN_LEVEL, FRAGMENTING_MTU, True),
+        (WIDE_TOKEN_LEVEL - 1, FRAGMENTING_MTU, False),
+        (WIDE_TOKEN_LEVEL, SETTINGS.net_mtu_bytes, False),
+    ],
+)
+def test_wide_token_needs_the_level_and_a_transport_that_fragments(
+    level: int, mtu_bytes: int, is_carried: bool
+) -> None:
+    ring = TalkingRing(size=1_200, level=level, mtu_bytes=mtu_bytes)
+    ring.talk(5)
+    assert any(map(is_loaded, ring.seen)) == is_carried
+    assert bool(ring.count(wire.Mcast)) != is_carried
+    ring.finish()
+
+
+def test_ring_survives_a_path_that_drops_wide_tokens() -> None:
+    ring = TalkingRing(size=1_200, level=WIDE_TOKEN_LEVEL, mtu_bytes=FRAGMENTING_MTU)
+    views = len(ring.views[1])
+    ring.lose = lambda _s, _t, message: is_loaded(message)
+    ring.talk(5)
+    ring.seen.clear()
+    ring.talk(5)
+    assert not any(map(is_loaded, ring.seen))
+    ring.finish()
+    assert len(ring.views[1]) == views
 
 
 def test_lost_cargo_is_retransmitted_although_no_member_waits() -> None:

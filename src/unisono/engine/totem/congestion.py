@@ -18,7 +18,7 @@ from typing import Final
 
 from unisono._base.ids import MS, SECOND, Nanos, seq_add, seq_less
 from unisono._base.log_events import Log, LogEvent
-from unisono.engine.limits import CARGO_BYTES_MAX, RTR_ENTRIES_MAX
+from unisono.engine.limits import CARGO_BYTES_MAX, RTR_ENTRIES_MAX, WIDE_CARGO_BYTES_MAX
 from unisono.engine.totem.sort_queue import SortQueue
 from unisono.engine.totem.wire import Mcast, Token
 
@@ -41,6 +41,8 @@ PROBE_VISITS: Final = 8
 """A blocked member still sends a frame on every n-th visit, or Corosync would hold the token."""
 QUEUE_DELAY_NS_MAX: Final = 50 * MS
 """Growth stops once a burst delays the token this much, since heartbeats share its queue."""
+NARROW_VISITS: Final = 1_024
+"""The visits for which the token has to fit in one packet after it has been retransmitted."""
 UNUSED_NS_MAX: Final = 300 * SECOND
 
 
@@ -57,7 +59,7 @@ class Congestion:
 
     __slots__ = (
         "_base_rotation_ns", "_blocked_visits", "_bursts", "_capacity", "_cautious_bursts",
-        "_effects", "_flight_bytes", "_lost", "_stale_bursts", "budget_bytes",
+        "_effects", "_flight_bytes", "_lost", "_narrow_visits", "_stale_bursts", "budget_bytes",
         "expires_at", "frame_bytes", "small_bytes", "window_bytes",
     )  # fmt: skip
 
@@ -75,7 +77,7 @@ class Congestion:
         self._flight_bytes = self._blocked_visits = self._cautious_bursts = 0
         self._stale_bursts = 0
         """The unacknowledged bursts from before the last reduction, which earn no growth."""
-        self._base_rotation_ns = 0
+        self._base_rotation_ns = self._narrow_visits = 0
         self._lost: deque[int] = deque(maxlen=RTR_ENTRIES_MAX)
         """The messages that were most recently retransmitted."""
         self.expires_at = now + UNUSED_NS_MAX
@@ -89,6 +91,8 @@ class Congestion:
 
         `rotation_ns` is the time that the token took to return after our latest burst.
         """
+        if self._narrow_visits:
+            self._narrow_visits -= 1
         if 0 < burst_bytes <= WINDOW_BYTES_INITIAL or not self._base_rotation_ns:
             self._base_rotation_ns = rotation_ns
         if burst_bytes > self.small_bytes:
@@ -103,6 +107,14 @@ class Congestion:
         self.budget_bytes = (
             self._budget_while_unacknowledged() if self._bursts else self.window_bytes
         )
+
+    def allows_wide_token(self, cargo_bytes: int) -> bool:
+        """Return True if the token may carry this much, although it then needs several packets.
+
+        Losing any of them stops the whole ring, so it takes a network without recent loss.
+        """
+        limit = min(WIDE_CARGO_BYTES_MAX, self.frame_bytes * 3 // 4)
+        return cargo_bytes <= limit and not (self._cautious_bursts or self._narrow_visits)
 
     def on_retransmission(self, message: Mcast, store: SortQueue) -> None:
         """Back off, because this or another member has had to retransmit `message`."""
@@ -120,6 +132,7 @@ class Congestion:
 
         Without recent loss, it is more likely that a member was not running.
         """
+        self._narrow_visits = NARROW_VISITS
         if self._cautious_bursts and 2 * burst_bytes >= self.window_bytes:
             self._shrink(FRAMES_PER_TOKEN)
 

@@ -47,6 +47,7 @@ from unisono.engine.totem.wire import (
     encode_mcast_header,
     encode_slices,
 )
+from unisono.engine.wire.announcement import WIDE_TOKEN_LEVEL
 
 U32: Final = 0xFFFF_FFFF
 GAPS_SCANNED_MAX: Final = 256
@@ -302,7 +303,10 @@ class Ordering:
                 messages.append(message)
                 size += len(message.datagram)
                 may_carry = may_carry and message.guarantee != SAFE_WITH_ACKS
-        if not messages or (may_carry and not token.rtr and size <= self.congestion.small_bytes):
+        fits = size <= self.congestion.small_bytes or (
+            self.level >= WIDE_TOKEN_LEVEL and self.congestion.allows_wide_token(size)
+        )
+        if not messages or (may_carry and fits and not token.rtr):
             if not token.cargo:
                 self._effects.append(Log(LogEvent.TOKEN_LOADED, token.seq))
             token.cargo, self.was_loaded = messages, True
