@@ -61,12 +61,10 @@ from unisono.engine.ring_interface import (
     ReformRing,
     RingInstalled,
     SendAll,
-    SendTo,
     SubmitResult,
     SyncFinished,
 )
 from unisono.engine.services.readers import BOUNDS, Bounds, Queue, Reader, Readers
-from unisono.engine.totem.wire import is_loaded_token
 from unisono.engine.wire.service.header import GROUP_SERVICES
 
 EFFECT_ROUNDS_MAX: Final = 100_000
@@ -452,8 +450,10 @@ class NodeCore:
             if messages:
                 self._deliver_all(messages, now)
                 messages = []
-            if event_type is SendAll or (event_type is SendTo and is_loaded_token(effect.datagram)):
-                if self._has_service_work:  # deliver first, so that clients run while we send
+            if event_type is SendAll:
+                if (
+                    self._has_service_work
+                ):  # deliver locally first, so that clients run while we send
                     self._drain_services(now)
                 pending.append(effect)
             elif event_type is ConfigurationChanged:

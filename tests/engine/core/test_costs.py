@@ -19,7 +19,6 @@ from unisono.engine.ipc_interface import ClientConnected, ClientRequest, Notify,
 from unisono.engine.ring_interface import SendAll, SendTo
 from unisono.engine.services import ServiceManager
 from unisono.engine.totem import Start, Totem
-from unisono.engine.totem.wire import is_loaded_token
 from unisono.engine.wire.ipc import cpg
 from unisono.engine.wire.ipc.qb import message_id
 
@@ -121,15 +120,3 @@ def count_calls(nodes: int) -> dict[str, float]:
 def test_calls_per_message(nodes: int, calls_max: int) -> None:
     calls = count_calls(nodes)
     assert 0 < sum(calls.values()) <= calls_max, calls
-
-
-def test_clients_are_notified_before_a_loaded_token_leaves() -> None:
-    """Their replies are then more likely to be queued when the token returns."""
-    cluster = Cluster(3)
-    cluster.run_messages(12)
-    cluster.run_until(lambda: is_loaded_token(bytes(cluster.in_flight[0][-1])))
-    _, source, target, token = cluster.in_flight.popleft()
-    core = cluster.machines[target]
-    core.receive(token, source, cluster.now)
-    kinds = [type(effect) for effect in core.drain(cluster.now)]
-    assert kinds.index(NotifyAll) < kinds.index(SendTo)
