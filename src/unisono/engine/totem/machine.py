@@ -617,7 +617,7 @@ class TotemFastPath:
             or store.delivered != store.high
             or slices.unsent
             or slices.received
-            or not store.safe_high == store.released <= store.safe_point
+            or not store.safe_high == store.released <= store.safe_point <= seq
             # No limit applies or is about to shrink, and the sequence numbers do not wrap around.
             or backlog
             or flow.my_pbl
