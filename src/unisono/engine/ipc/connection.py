@@ -21,6 +21,7 @@ from abc import ABC, abstractmethod
 from collections import Counter, deque
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from operator import itemgetter
 from pathlib import Path
 from typing import ClassVar, Final, Protocol
 
@@ -64,6 +65,7 @@ _ZERO_COPY_FILE: Final = re.compile(rf"{SHARED_MEMORY}/corosync_zerocopy-[A-Za-z
 _ZERO_COPY_REPLY: Final = 0
 """Message ID of the replies to ZC_ALLOC and ZC_FREE. libcpg ignores it."""
 _ZERO_COPY_OPEN_FLAGS: Final = os.O_RDWR | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK
+_message_length: Final = itemgetter(0)
 
 
 class Connection(ABC):
@@ -127,15 +129,20 @@ class Connection(ABC):
     def flush_or_drop(self) -> None:
         """Flush queued output, and drop the client if that fails."""
         if self.alive:
-            with self.guard():
+            try:
                 self.flush()
+            except Exception as error:  # noqa: BLE001  the guard drops only this client
+                self.guard().on_error(error)
 
     def fail(self, event: LogEvent, reason: str) -> None:
         """Drop this connection and log the reason."""
         self.owner.drop(self, event, reason)
 
     def guard(self) -> PeerGuard:
-        """Return a context manager that drops this connection after any exception."""
+        """Return a context manager that drops this connection after any exception.
+
+        Code that runs for every message calls its `on_error` instead, which saves five calls.
+        """
         return _ConnectionGuard(self)
 
     def copy_if_backlogged(self, pieces: Sequence[Buffer], length: int) -> Sequence[Buffer]:
@@ -349,9 +356,11 @@ class QbConnection(SocketConnection):
 
     def pop_sent(self, queue: deque[Message], count: int) -> None:
         """Remove the first `count` messages from `queue` and account for them as sent."""
-        size = 0
-        for _ in range(count):
-            size += queue.popleft()[0]
+        if count == len(queue):
+            size = sum(map(_message_length, queue))
+            queue.clear()
+        else:
+            size = sum(queue.popleft()[0] for _ in range(count))
         self.output_bytes -= size
         self.taken_bytes += size
 

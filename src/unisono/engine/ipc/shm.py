@@ -119,12 +119,10 @@ class ShmConnection(QbConnection):
     def flush(self) -> None:
         """Write queued events, then replies, until their rings are full."""
         taken_bytes = self.taken_bytes
-        if self.events:
-            count = self._events.put(self.events)
+        if self.events and (count := self._events.put(self.events)):
             self.pop_sent(self.events, count)
-            if count:
-                self._unsent_wakeups += count
-                self._send_wakeups()
+            self._unsent_wakeups += count
+            self._send_wakeups()
         if self.replies:
             self.pop_sent(self.replies, self._replies.put(self.replies))
         if self.is_behind or self._refill_deadline is not None:
@@ -160,7 +158,7 @@ class ShmConnection(QbConnection):
             self._rings[0].set_flow_control(level)
 
     def _on_stream(self) -> None:
-        with self.guard():
+        try:
             try:
                 count = len(self.stream.recv(REQUESTS_PER_BATCH_MAX))
             except BlockingIOError:
@@ -175,15 +173,16 @@ class ShmConnection(QbConnection):
                 self.fail(LogEvent.CLIENT_GONE, "client closed the connection")
                 return
             self._serve()
+        except Exception as error:  # noqa: BLE001  the guard drops only this client
+            self.guard().on_error(error)
 
     def _serve(self) -> None:
         """Submit announced requests until none is left or the client may no longer be served."""
         owner, pending = self.owner, self._pending_requests
-        with self.guard():
-            while self.may_serve():
+        try:
+            while (pending or self._announced) and self.may_serve():
                 if not pending:
-                    if self._announced:
-                        self._cap_announced()
+                    self._cap_announced()
                     if not self._announced:
                         break
                     is_clocked = self.output_bytes > CLOCKED_BACKLOG_BYTES
@@ -200,6 +199,8 @@ class ShmConnection(QbConnection):
                         continue
                 request = pending.popleft()
                 self.submit(request, has_more=bool(pending or self._announced))
+        except Exception as error:  # noqa: BLE001  the guard drops only this client
+            self.guard().on_error(error)
         owner.end_batch()
 
     def _wait_for_refill(self) -> None:
