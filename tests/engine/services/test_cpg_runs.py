@@ -1,6 +1,7 @@
 """Tests that sending and delivering CPG messages in runs is equivalent to doing so one by one."""
 
 from random import Random
+from unittest.mock import ANY
 
 from tests.engine.services.bus import NOW, Bus, cluster
 from tests.support.cases import fuzzed, in_one_test
@@ -65,6 +66,43 @@ def test_runs_are_delivered_like_single_messages(seed: int) -> None:
         for node in (one_by_one, in_runs)
     )
     assert found == expected
+
+
+@in_one_test("change", ["stream client joins", "sender leaves", "group is created again"])
+def test_cached_route_follows_changes_of_its_group(change: str) -> None:
+    bus = cluster(2)
+    node, receiver, sender = bus.nodes[NodeId(1)], bus.libcpg(1), bus.libcpg(2)
+    for client in (receiver, sender):
+        client.join(b"a")
+    bus.settle()
+    message = delivered(bus, 2, mcast(b"a", 7, b"text"))
+    cpg = node.engine._context.find(Cpg)
+    node.take(message)
+    assert cpg.deliver_run([message], 0) == 1
+    node.flush()
+    if change == "stream client joins":
+        bus.stream_client(1).join(b"a")
+    else:
+        sender.leave(b"a")
+    if change == "group is created again":
+        receiver.leave(b"a")
+        bus.settle()
+        for client in (receiver, sender):
+            client.join(b"a")
+    bus.settle()
+    if change == "group is created again":
+        node.take(message)
+        assert cpg.deliver_run([message], 0) == 1
+        assert node.engine.drain() == [NotifyAll(receiver.id, ANY)]
+    else:
+        assert cpg.deliver_run([message], 0) == 0
+
+
+def test_cache_of_routes_is_bounded() -> None:
+    bus = with_groups()
+    engine = bus.nodes[NodeId(1)].engine
+    engine.receive_all([delivered(bus, 2, mcast(b"a", pid, b"")) for pid in range(300)], NOW)
+    assert 0 < len(engine._context.find(Cpg).groups.routes) <= 256
 
 
 def test_run_is_one_effect_per_client() -> None:

@@ -39,7 +39,14 @@ from unisono.engine.limits import (
     ITERATIONS_PER_CLIENT_MAX,
 )
 from unisono.engine.ring_interface import Delivered, Guarantee, Multicast
-from unisono.engine.services.groups import Group, GroupChange, Groups, LocalMember, MemberState
+from unisono.engine.services.groups import (
+    Envelope,
+    Group,
+    GroupChange,
+    Groups,
+    LocalMember,
+    MemberState,
+)
 from unisono.engine.services.service import FastSend, Handler, Role, Service, ServiceContext
 from unisono.engine.wire.ipc import cpg as ipc
 from unisono.engine.wire.ipc.cpg import (
@@ -471,7 +478,8 @@ class Cpg(Service):
         group, events = find_run(self.groups, messages, start)
         if group is not None:
             self.delivered += len(events)
-            self.context.effects += [NotifyAll(client, events) for client in group.libcpg]
+            for client in group.libcpg:
+                self.context.effects.append(NotifyAll(client, events))
         return len(events)
 
     def deliver_libcpg(
@@ -832,17 +840,21 @@ def find_run(
         data = message.payload
         envelope = message.origin, len(data), data[:MCAST_BYTES].tobytes()
         if envelope != previous:
-            route = _route(groups, message)
-            if route is None or (events and route[0] is not group):
+            route = groups.routes.get(envelope) or _route(groups, envelope, data)
+            if route is None:
                 break
-            (group, header), previous = route, envelope
+            target, header = route
+            if target.stream or message.origin not in target.nodes:
+                break
+            if events and target is not group:
+                break
+            group, previous = target, envelope
         events.append((header, data[MCAST_BYTES:]))
     return group, events
 
 
-def _route(groups: Groups, message: Delivered) -> tuple[Group, bytes] | None:
-    """Return the group and DELIVER header of a valid multicast without stream recipients."""
-    data = message.payload
+def _route(groups: Groups, envelope: Envelope, data: memoryview) -> tuple[Group, bytes] | None:
+    """Return and cache the group and DELIVER header of a valid multicast, or return None."""
     if len(data) < MCAST_BYTES or ID.unpack_from(data)[0] != wire.MCAST:
         return None
     try:
@@ -850,6 +862,8 @@ def _route(groups: Groups, message: Delivered) -> tuple[Group, bytes] | None:
     except WireError:
         return None
     group = groups.by_field.get(field)
-    if group is None or group.stream or message.origin not in group.nodes:
+    if group is None or group.stream:
         return None
-    return group, group.headers.header(message.origin, pid, len(payload))
+    header = group.headers.header(envelope[0], pid, len(payload))
+    groups.add_route(envelope, group, header)
+    return group, header

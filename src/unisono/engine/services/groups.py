@@ -14,7 +14,7 @@ from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Iterator, Sequence
 from enum import Enum
-from typing import Final
+from typing import Final, TypeAlias
 
 from unisono._base.ids import ClientId, Credentials, NodeId, Pid
 from unisono._base.limits import CPG_MEMBERS_MAX, GROUP_NAME_BYTES_MAX, MESSAGE_BYTES_MAX
@@ -34,6 +34,11 @@ from unisono.engine.wire.stream_protocol import View, encode_view
 
 _FIELDS_MAX: Final = 4_096
 """The size at which the cache of raw name fields is cleared."""
+_ROUTES_MAX: Final = 256
+"""The size at which the cache of routes is cleared."""
+
+Envelope: TypeAlias = tuple[NodeId, int, bytes]
+"""A multicast's origin, total size and raw header, which are all that its route depends on."""
 
 
 class Group:
@@ -65,12 +70,14 @@ class Group:
 class Groups:
     """All process groups in the ring."""
 
-    __slots__ = ("by_field", "by_name", "count")
+    __slots__ = ("by_field", "by_name", "count", "routes")
 
     def __init__(self) -> None:
         self.by_name: dict[bytes, Group] = {}
         self.by_field: dict[bytes, Group] = {}
         """A cache of groups by raw name field, which avoids decoding the name of each message."""
+        self.routes: dict[Envelope, tuple[Group, bytes]] = {}
+        """A cache of the group and DELIVER header of valid multicasts, cleared with `by_field`."""
         self.count = 0
         """The total number of members across all groups."""
 
@@ -79,9 +86,15 @@ class Groups:
         group = self.by_name.get(decode_name(field))
         if group is not None:
             if len(self.by_field) >= _FIELDS_MAX:
-                self.by_field.clear()
+                self._clear_caches()
             self.by_field[field] = group
         return group
+
+    def add_route(self, envelope: Envelope, group: Group, header: bytes) -> None:
+        """Cache the group and the DELIVER header of the multicasts with this envelope."""
+        if len(self.routes) >= _ROUTES_MAX:
+            self.routes.clear()
+        self.routes[envelope] = group, header
 
     def has(self, name: bytes, node_id: NodeId, pid: Pid) -> bool:
         """Return True if the process is a member of the group `name`."""
@@ -119,7 +132,7 @@ class Groups:
             del group.nodes[node_id]
         if not group.members:
             del self.by_name[name]
-            self.by_field.clear()
+            self._clear_caches()
         return group
 
     def processes(self) -> Iterator[tuple[bytes, Member]]:
@@ -130,6 +143,10 @@ class Groups:
         for name in sorted(self.by_name):
             for member in self.by_name[name].members[:]:
                 yield name, member
+
+    def _clear_caches(self) -> None:
+        self.by_field.clear()
+        self.routes.clear()
 
 
 class MemberState(Enum):
