@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
+from tests.engine.totem import test_fast_path
 from tests.engine.totem import test_pauses as scenarios
 from tests.mutants.mutant import Mutant
 from unisono.engine.totem.machine import Totem, TotemFastPath
@@ -44,6 +45,17 @@ CASES: list[tuple[Mutant, Scenario]] = [
             "",
         ),
         lambda patch: is_discarded("multicast", True, patch),
+    ),
+    (
+        Mutant(
+            "fast-drain-ignores-the-lease",
+            "The services are not told that the lease has expired during a pause.",
+            TotemFastPath,
+            "try_fast_drain",
+            "or now >= self._ring.leases.expires_at",
+            "",
+        ),
+        lambda _: test_fast_path.test_fast_drain_needs_the_lease(),
     ),
 ]
 

@@ -60,6 +60,8 @@ class RandomFastPath(FastPath):
         self._comparisons_left = 0 if seed % COMPARED_SEEDS else COMPARISONS_MAX
         self._visit_random = Random(f"{seed}/visits")
         self._visit_comparisons_left = self._comparisons_left
+        self._drain_random = Random(f"{seed}/drains")
+        self._drain_comparisons_left = self._comparisons_left // 4
 
     def send(self, ring: Any, request: Multicast, now: Nanos) -> list[Any] | None:
         """Send via the fast path if it is chosen and applicable; otherwise return None."""
@@ -92,6 +94,16 @@ class RandomFastPath(FastPath):
                 self._visit_comparisons_left -= 1
                 compare_visiting(ring, datagram, now)
         return super().visit(ring, datagram, now)
+
+    def drain(self, ring: Any, now: Nanos) -> list[Any] | None:
+        """Drain via the fast path if it is chosen and applicable; otherwise return None."""
+        chance = self._drain_random.random()
+        if chance >= 0.5:
+            return None
+        if self._drain_comparisons_left and chance < COMPARED_IDLE_CHANCE / 2:
+            self._drain_comparisons_left -= 1
+            compare_draining(ring, now)
+        return super().drain(ring, now)
 
     def _is_compared(self) -> bool:
         if not self._comparisons_left or self._random.random() >= COMPARED_CHANCE:
@@ -130,6 +142,18 @@ def compare_visiting(totem: Totem, datagram: Buffer, now: Nanos) -> bool:
         general.receive(datagram, None, now)
     _compare(fast, general, None, now)
     return is_taken
+
+
+def compare_draining(totem: Totem, now: Nanos) -> bool:
+    """Return True if the fast path takes the effects. Raises Violation if the paths differ."""
+    fast, general = _copy_twice(totem)
+    effects = fast.try_fast_drain(now)
+    if effects is not None:
+        expected = general.drain(now), general.drain(now), general.has_lease(now, had_lease=True)
+        if expected != (effects, [], True):
+            raise Violation("fast path", now, f"drained {effects}, expected {expected}")
+    _compare(fast, general, None, now)
+    return effects is not None
 
 
 def _copy_twice(totem: Totem) -> tuple[Totem, Totem]:

@@ -20,7 +20,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from heapq import heappop, heappush
-from itertools import count
+from itertools import count, groupby
 from typing import Any, Final, Protocol
 
 from unisono._base.control import DumpReport
@@ -97,6 +97,7 @@ _SERVICE_REQUESTS: Final = frozenset(
         Leave,
     )
 )
+_RING_REQUESTS: Final = frozenset((Multicast, SyncFinished, Leave, Electorate, ReformRing))
 
 
 class Ring(Protocol):
@@ -131,6 +132,9 @@ class Ring(Protocol):
 
     def try_fast_visit(self, datagram: Buffer, now: Nanos) -> bool:
         """Process an ordinary token as `receive` would, or return False if that must be used."""
+
+    def try_fast_drain(self, now: Nanos) -> list[Any] | None:
+        """Return all effects at once if the lease holds, or None if `drain` must be used."""
 
     def expire(self, now: Nanos) -> None:
         """Handle all timers that are due."""
@@ -201,6 +205,10 @@ class FastPath:
     def visit(self, ring: Ring, datagram: Buffer, now: Nanos) -> bool:
         """Return True if the datagram was a token that the ring has now processed."""
         return ring.try_fast_visit(datagram, now)
+
+    def drain(self, ring: Ring, now: Nanos) -> list[Any] | None:
+        """Return all of the ring's effects, or None if they must be drained in rounds."""
+        return ring.try_fast_drain(now)
 
 
 FAST_PATH: Final = FastPath()
@@ -375,25 +383,53 @@ class NodeCore:
         """Return when `expire` must be called next: 0 for immediately, None for never."""
         if self._has_more_work:
             return Nanos(0)
-        return earliest(self._ring.deadline(), self._services.deadline(), self._poll_at)
+        ring_due, services_due = self._ring.deadline(), self._services.deadline()
+        if services_due is None and self._poll_at is None:
+            return ring_due
+        return earliest(ring_due, services_due, self._poll_at)
 
     def drain(self, now: Nanos) -> list[Any]:
         """Exchange events between the ring and the services, then return the pending effects."""
         if self._has_service_work:
             self._drain_services(now, is_last=True)
-        if self._has_ring_work or self._has_service_work:
-            self._exchange_effects(now)
+        if self._has_service_work or (self._has_ring_work and not self._try_fast_exchange(now)):
+            if self._has_lease is not False:
+                self._check_lease(now)
+            self._exchange_effects(ROUNDS_PER_ITERATION_MAX, now)
         if self.paused or not self._services.accepting:
             self._update_backpressure()
         pending, self._effects = self._effects, []
         return pending
 
-    def _exchange_effects(self, now: Nanos) -> None:
+    def _try_fast_exchange(self, now: Nanos) -> bool:
+        """Do the exchange without the checks that cannot apply, or do nothing and return False.
+
+        Unless the services answer the ring, the lease and the back-pressure stay as they are.
+        """
+        if (
+            not self._has_lease
+            or self.paused
+            or self._refused
+            or self._refused_in_sync
+            or self.fair_queue.bytes_waiting
+            or self.fair_queue.effects
+            or self._ring.queue_level >= QUEUE_CRITICAL
+            or (effects := self._fast_path.drain(self._ring, now)) is None
+        ):
+            return False
+        self._has_more_work = self._has_ring_work = False
+        if effects:
+            self._dispatch_ring_effects(effects, now)
+            if self._has_service_work:
+                self._drain_services(now, is_last=True)
+            if self._has_ring_work or self._has_service_work:
+                self._exchange_effects(ROUNDS_PER_ITERATION_MAX - 1, now)
+        return True
+
+    def _exchange_effects(self, rounds: int, now: Nanos) -> None:
         ring = self._ring
         self._has_more_work = True
-        if self._has_lease is not False:
-            self._check_lease(now)
-        for _ in range(ROUNDS_PER_ITERATION_MAX):
+        for _ in range(rounds):
             if self._has_service_work:
                 self._drain_services(now, is_last=True)
             effects = ring.drain(now)
@@ -441,30 +477,22 @@ class NodeCore:
 
     def _dispatch_ring_effects(self, effects: list[Any], now: Nanos) -> None:
         pending = self._effects
-        messages: list[Delivered] = []
-        for effect in effects:
-            event_type = type(effect)
+        for event_type, run in groupby(effects, type):
             if event_type is Delivered:
-                messages.append(effect)
-                continue
-            if messages:
-                self._deliver_all(messages, now)
-                messages = []
-            if event_type is SendAll:
-                if (
-                    self._has_service_work
-                ):  # deliver locally first, so that clients run while we send
+                self._deliver_all(list(run), now)
+            elif event_type is SendAll:
+                if self._has_service_work:  # deliver first, so that clients run while we send
                     self._drain_services(now)
-                pending.append(effect)
+                pending += run
             elif event_type is ConfigurationChanged:
-                self._install(effect, now)
+                for change in run:
+                    self._install(change, now)
             elif event_type is LeasesRefused:
-                self._notify_services(effect, now)
-                pending.append(effect)
+                for refusal in run:
+                    self._notify_services(refusal, now)
+                    pending.append(refusal)
             else:
-                pending.append(effect)
-        if messages:
-            self._deliver_all(messages, now)
+                pending += run
 
     def _deliver_all(self, messages: list[Delivered], now: Nanos) -> None:
         if len(messages) == 1:
@@ -504,6 +532,9 @@ class NodeCore:
         self._has_service_work = self._has_pending_request = False
         pending = self._effects
         effects = self._services.drain()
+        if _RING_REQUESTS.isdisjoint(map(type, effects)):
+            pending += effects
+            return
         is_single = is_last and len(effects) == 1 and not self._refused
         is_single = is_single and not self.fair_queue.bytes_waiting
         for effect in effects:

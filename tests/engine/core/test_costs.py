@@ -116,7 +116,7 @@ def count_calls(nodes: int) -> dict[str, float]:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("nodes", "calls_max"), [(3, 130), (5, 150)])
+@pytest.mark.parametrize(("nodes", "calls_max"), [(3, 95), (5, 102)])
 def test_calls_per_message(nodes: int, calls_max: int) -> None:
     calls = count_calls(nodes)
     assert 0 < sum(calls.values()) <= calls_max, calls

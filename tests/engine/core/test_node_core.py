@@ -1,7 +1,9 @@
 """Tests for the node core's back-pressure and effect ordering, using stubs."""
 
+from random import Random
 from typing import Any, NamedTuple
 
+from tests.support.cases import fuzzed, in_one_test
 from unisono._base.ids import MS, ClientId, Credentials, Nanos, NodeId, Pid, RingId, RingSeq, Seq
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.core import NodeCore
@@ -76,6 +78,9 @@ class Ring:
     def expire(self, now: Nanos) -> None: ...
     def deadline(self) -> None: ...
 
+    def try_fast_drain(self, now: Nanos) -> list[Any] | None:
+        return None
+
     def drain(self, now: Nanos | None = None) -> list[Any]:
         effects, self.effects = self.effects, []
         return effects
@@ -126,6 +131,64 @@ def run_once(core: NodeCore) -> list[Any]:
     """Run the core's timers and return its effects."""
     core.expire(Nanos(0))
     return core.drain(Nanos(0))
+
+
+class FastRing(Ring):
+    """A stub ring whose lease can be lost, and which may offer its effects on the fast path."""
+
+    def __init__(self, *, is_fast: bool) -> None:
+        super().__init__()
+        self.is_fast = is_fast
+        self.lease: bool | None = True
+        self.fast_drains = 0
+
+    def has_lease(self, now: Nanos, *, had_lease: bool | None) -> bool | None:
+        return self.lease
+
+    def try_fast_drain(self, now: Nanos) -> list[Any] | None:
+        if not (self.is_fast and self.lease):
+            return None
+        self.fast_drains += 1
+        return self.drain(now)
+
+
+class AnsweringServices(Services):
+    """Stub services that multicast an answer to some deliveries."""
+
+    def receive(self, event: Any, now: Nanos) -> None:
+        super().receive(event, now)
+        if event.payload == b"question":
+            self.effects.append(Multicast(b"g", b"answer"))
+
+    def submit(self, request: Any, now: Nanos) -> None:
+        self.effects.append(request)
+
+
+def run_random_steps(ring: FastRing, seed: int) -> list[Any]:
+    """Return the effects and the ring's requests after each of a series of random inputs."""
+    random, services, history = Random(seed), AnsweringServices(), []
+    core = NodeCore(ring, services, bounds=BOUNDS)
+    for _ in range(500):
+        ring.lease = random.choices((True, False, None), (20, 1, 1))[0]
+        ring.queue_level = random.choices((0.0, 0.7, 0.8), (20, 2, 1))[0]
+        ring.is_full = random.random() < 0.2
+        services.accepting, services.agreed = random.random() < 0.95, random.random() < 0.9
+        for text in random.choices((b"text", b"question", b""), k=random.randrange(3)):
+            message = Delivered(NodeId(1), b"g", memoryview(text), RING, Seq(1))
+            ring.effects.append(message if text else SendAll([b"datagram"]))
+        if random.random() < 0.2:
+            core.submit(Multicast(b"g", bytes(600), client=CLIENT), Nanos(0))
+        core.receive(b"", None, Nanos(0))
+        history.append((core.drain(Nanos(0)), ring.taken, core.deadline()))
+        ring.taken = []
+    return history
+
+
+@in_one_test("seed", fuzzed(range(3)))
+def test_fast_exchange_matches_the_general_one(seed: int) -> None:
+    fast, general = FastRing(is_fast=True), FastRing(is_fast=False)
+    assert run_random_steps(fast, seed) == run_random_steps(general, seed)
+    assert fast.fast_drains > 0
 
 
 def test_local_delivery_precedes_sending() -> None:

@@ -9,7 +9,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.engine.totem.ring import SETTINGS, Ring
-from tests.simulation.fast_path import compare_receiving, compare_sending, compare_visiting
+from tests.simulation.fast_path import (
+    compare_draining,
+    compare_receiving,
+    compare_sending,
+    compare_visiting,
+)
 from tests.support.cases import examples, in_one_test, one_in
 from unisono._base.ids import Nanos, NodeId
 from unisono.engine.ring_interface import Delivered, Guarantee, Multicast, SendAll, SubmitResult
@@ -242,3 +247,17 @@ def test_fast_visit_declines_after_a_pause() -> None:
     ring, two, token = loaded_token()
     later = Nanos(ring.now + SETTINGS.token_timeout_ns)
     assert not compare_visiting(two, wire.encode_token(token), later)
+
+
+def test_fast_drain_needs_the_lease() -> None:
+    ring, two, token = loaded_token()
+    assert two.try_fast_visit(wire.encode_token(token), ring.now)
+    assert compare_draining(two, ring.now)
+    two._ring.leases.expires_at = ring.now
+    assert two.try_fast_drain(ring.now) is None
+
+
+def test_fast_drain_declines_while_the_token_is_held() -> None:
+    ring, two = held_by_node_2()
+    two.submit(Multicast(GROUP, b"second"), ring.now)
+    assert not compare_draining(two, ring.now)

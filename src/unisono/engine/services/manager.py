@@ -95,6 +95,8 @@ class ServiceManager:
     __slots__ = (
         "_connections",
         "_context",
+        "_deadline",
+        "_is_deadline_stale",
         "_messages",
         "_reports",
         "_services",
@@ -140,6 +142,9 @@ class ServiceManager:
             self._reports.update(service.reports)
         self._timed = context.timed
         self._timed += [time for time in instances if type(time).deadline is not Service.deadline]
+        self._deadline: Nanos | None = None
+        self._is_deadline_stale = True
+        """Set by every input that reaches a handler, since only handlers start or stop timers."""
         self._connections: dict[ClientId, Connection] = {}
 
     # -- state machine interface -------------------------------------------------------------------
@@ -147,7 +152,7 @@ class ServiceManager:
     def receive(self, event: Delivered | ConfigurationChanged, now: Nanos) -> None:
         """Process a message or configuration change from the ring."""
         context = self._context
-        context.now = now
+        context.now, self._is_deadline_stale = now, True
         if isinstance(event, ConfigurationChanged):
             self._sync.change(event)
             return
@@ -189,7 +194,7 @@ class ServiceManager:
             RequestFailed: If only the client must be dropped. Any other exception is fatal.
         """
         context = self._context
-        context.now = now
+        context.now, self._is_deadline_stale = now, True
         if not isinstance(request, ClientRequest):
             if type(request) is Leave and len(context.members) == 2:
                 self._dismiss_replicas()
@@ -244,7 +249,7 @@ class ServiceManager:
 
     def expire(self, now: Nanos) -> None:
         """Run the timers that are due at `now`."""
-        self._context.now = now
+        self._context.now, self._is_deadline_stale = now, True
         for service in tuple(self._timed):
             due = service.deadline()
             if due is not None and due <= now:
@@ -252,11 +257,14 @@ class ServiceManager:
 
     def deadline(self) -> Nanos | None:
         """Return the time at which `expire` should next be called, or None."""
+        if not self._is_deadline_stale:
+            return self._deadline
         earliest = None
-        for service in self._timed:  # runs after every datagram, and `min` takes thrice as long
+        for service in self._timed:  # runs after most datagrams, and `min` takes thrice as long
             due = service.deadline()
             if due is not None and (earliest is None or due < earliest):
                 earliest = due
+        self._deadline, self._is_deadline_stale = earliest, False
         return earliest
 
     def drain(self) -> list[Effect]:

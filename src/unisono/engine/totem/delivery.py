@@ -21,15 +21,15 @@ from unisono.engine.totem.wire import MCAST_HEADER_BYTES, Mcast, decode_prefix, 
 class Delivery:
     """Converts ordered packets and configuration changes into effects."""
 
-    __slots__ = ("_effects", "_departed", "_normal", "_sync", "_undrained_changes", "assembler",
-                 "caller_syncing", "ring", "syncing", "waiting")  # fmt: skip
+    __slots__ = ("_effects", "_departed", "_normal", "_sync", "assembler", "caller_syncing",
+                 "ring", "syncing", "undrained_changes", "waiting")  # fmt: skip
 
     def __init__(self, effects: list[object]) -> None:
         self._effects = effects
         self._normal = Assembler()
         self._sync = Assembler()
         self._departed: tuple[NodeId, ...] = ()
-        self._undrained_changes = 0
+        self.undrained_changes = 0
         """The number of configuration changes in the effect list that have not been drained."""
         self.assembler = self._normal
         self.waiting: deque[Mcast | ConfigurationChanged] = deque()
@@ -116,7 +116,7 @@ class Delivery:
         effects = self._effects
         if not effects and self.waiting:
             self._deliver_waiting()
-        count = self._batch_size() if self._undrained_changes else len(effects)
+        count = self._batch_size() if self.undrained_changes else len(effects)
         batch = effects[:count]
         del effects[:count]
         return batch
@@ -145,7 +145,7 @@ class Delivery:
         )
         if index:
             return index
-        self._undrained_changes -= 1
+        self.undrained_changes -= 1
         self.caller_syncing = True
         return 1
 
@@ -163,7 +163,7 @@ class Delivery:
             self.assembler = self._sync
             self.ring = change.ring
         self._effects.append(change)
-        self._undrained_changes += 1
+        self.undrained_changes += 1
 
     def _unpack(self, message: Mcast) -> None:
         if message.encapsulated:

@@ -115,6 +115,7 @@ class Totem:
         "_ordering",
         "_ring",
         "_visit",
+        "try_fast_drain",
         "try_fast_receive",
         "try_fast_send",
         "try_fast_visit",
@@ -153,6 +154,7 @@ class Totem:
         self.try_fast_send = fast_path.try_fast_send
         self.try_fast_receive = fast_path.try_fast_receive
         self.try_fast_visit = fast_path.try_fast_visit
+        self.try_fast_drain = fast_path.try_fast_drain
 
     # -- driver interface --------------------------------------------------------------------------
 
@@ -579,7 +581,7 @@ class TotemFastPath:
             or (seq - store.released) & SEQ_MASK > STORED_MESSAGES_MAX
         ):
             return None
-        self._accept(message, store)
+        self._accept((message,), store)
         return delivered
 
     def try_fast_visit(self, datagram: Buffer, now: Nanos) -> bool:
@@ -590,7 +592,8 @@ class TotemFastPath:
         """
         ordering, visit = self._ordering, self._visit
         store, flow, queue = ordering.store, ordering.flow, ordering.queue
-        if store is None or not TOKEN_LAYOUT.size <= len(datagram) <= TOKEN_BYTES_MAX:
+        size = len(datagram)
+        if store is None or not TOKEN_LAYOUT.size <= size <= TOKEN_BYTES_MAX:
             return False
         (
             magic, version, kind, encapsulated, sender, target, seq, token_seq, aru, aru_addr, rep,
@@ -631,15 +634,19 @@ class TotemFastPath:
             return False
         cargo: list[Mcast] = []
         deliveries: list[Delivered] = []
-        end = TOKEN_LAYOUT.size
-        while encapsulated == LOADED and (start := end + LENGTH_BYTES) <= len(datagram):
+        end, high = TOKEN_LAYOUT.size, store.high
+        while encapsulated == LOADED and (start := end + LENGTH_BYTES) <= size:
             end = start + datagram[end] + (datagram[end + 1] << 8)
             single = self._decode_single(datagram[start:end], store.ring)
-            if single is None or single[0].seq != store.delivered + len(cargo) + 1:
+            if single is None:
                 return False
-            cargo.append(single[0])
-            deliveries.append(single[1])
-        if end != len(datagram) or seq != store.delivered + len(cargo):
+            message, delivered = single
+            high += 1
+            if message.seq != high:
+                return False
+            cargo.append(message)
+            deliveries.append(delivered)
+        if end != size or seq != high:
             return False
         own = queue.pop_single(ordering.congestion.frame_bytes) if queue.bytes_waiting else None
         if queue.bytes_waiting:
@@ -649,8 +656,8 @@ class TotemFastPath:
         token.target, token.cargo = target, cargo
         self._ring.renew(token, now)
         visit.arrive(token, now)
-        for message in cargo:
-            self._accept(message, store)
+        if cargo:
+            self._accept(cargo, store)
         is_shared, sent_bytes = seq != last_seq or ordering.was_loaded, ordering.sent_bytes
         may_carry = ordering.is_taking_turns(token, store)
         ordering.was_loaded, ordering.sent_bytes, ordering.had_unsafe = bool(cargo), 0, False
@@ -674,6 +681,24 @@ class TotemFastPath:
         self._sender.silent_since = now
         self._hold.hold_or_forward(token, store, now, 0, is_shared=is_shared)
         return True
+
+    def try_fast_drain(self, now: Nanos) -> list[object] | None:
+        """Remove and return all effects, if `drain` would return them in a single batch.
+
+        Returns:
+            The effects, or None if the caller must use `drain` and `has_lease`. Otherwise the lease
+            holds, and there are no further effects until the next input.
+        """
+        if (
+            self._hold.token is not None
+            or self._delivery.waiting
+            or self._delivery.undrained_changes
+            or now >= self._ring.leases.expires_at
+        ):
+            return None
+        effects = self._effects.copy()
+        self._effects.clear()
+        return effects
 
     def _is_ready(self, now: Nanos) -> bool:
         """Return True if input is fresh, and can be delivered as soon as it is in order."""
@@ -714,16 +739,17 @@ class TotemFastPath:
         group = bytes(datagram[SINGLE_HEADER_BYTES:name_end])
         return message, Delivered(origin, group, memoryview(datagram)[name_end:], ring, seq)
 
-    def _accept(self, message: Mcast, store: SortQueue) -> None:
-        """Store another member's message, which is the next one, as delivered."""
-        sender, system_from = self._sender, message.system_from
-        store.messages[message.seq] = message
+    def _accept(self, messages: Sequence[Mcast], store: SortQueue) -> None:
+        """Store one or more messages of other members, which are the next ones, as delivered."""
+        sender = self._sender
+        for message in messages:
+            store.messages[message.seq] = message
+            if sender.wanted_by or sender.needed_by:
+                sender.wanted_by.discard(message.system_from)
+                sender.needed_by.discard(message.system_from)
         store.aru = store.high = store.delivered = message.seq
-        self._context.counters["messages_received"] += 1
-        self._ordering.last_origin = system_from
-        if sender.wanted_by or sender.needed_by:
-            sender.wanted_by.discard(system_from)
-            sender.needed_by.discard(system_from)
+        self._ordering.last_origin = message.system_from
+        self._context.counters["messages_received"] += len(messages)
 
     def _originate(
         self, token: Token, store: SortQueue, group: bytes, payload: Buffer
