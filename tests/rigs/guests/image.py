@@ -17,6 +17,7 @@ PACKAGES: Final = (
     "libvirt-clients", "libvirt-daemon-system", "python3-libvirt", "qemu-system-x86",
 )  # fmt: skip
 _ASSEMBLE: Final = """
+ip link set lo up # unisono-corosync checks Debian's example file, whose node is 127.0.0.1
 mkdir upper work merged
 mount -t overlay -o "lowerdir=$1,upperdir=upper,workdir=work" guest merged
 mount -t proc proc merged/proc
