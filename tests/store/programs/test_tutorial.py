@@ -30,6 +30,7 @@ class Reader:
     def __init__(self, shell: Process, project: Path, log: Path) -> None:
         self._shell, self._project, self._log = shell, project, log
         self._host = f"{free_network(1)}1"
+        self.has_killed_primary = False
 
     def read_blocks(self) -> list[tuple[str, str, str]]:
         """Return the preceding text, the language and the contents of each code block."""
@@ -63,6 +64,12 @@ class Reader:
             )
         elif command.startswith("primary="):
             wait_until(lambda: self._finds_primary(command), log=self._log, pause=0.2)
+        elif "kill -9" in command:
+            is_running = f"pgrep -cf -- '--listen {self._read_primary()} '"
+            assert self.run(is_running) == "1\n"
+            assert re.fullmatch(pattern, self.run(command)), command + self._log.read_text()
+            assert self.run(is_running) == "0\n", "the primary has survived"
+            self.has_killed_primary = True
         elif "pip install" in command:
             assert self.run(f"{command.strip()} >&2; echo $?") == "0\n", self._log.read_text()
         else:
@@ -75,8 +82,11 @@ class Reader:
     def _finds_primary(self, command: str) -> bool:
         """Return True if the command has selected the process that `status` calls the primary."""
         arguments = self.run(f"{command}xargs -0 < /proc/${{pids[$primary]}}/cmdline")
+        return f"--listen {self._read_primary()} " in arguments
+
+    def _read_primary(self) -> str | None:
         name = re.search(r"^primary +(\S+)", self.run("unisono status"), re.MULTILINE)
-        return name is not None and f"--listen {name[1]} " in arguments
+        return name[1] if name else None
 
     def _is_serving(self) -> bool:
         with socket.socket() as probe:
@@ -120,5 +130,6 @@ def test_tutorial_works_as_printed(home: Path, installs: bool) -> None:
             reader.run("cd shop")
         for block in blocks:
             reader.follow(*block)
+        assert reader.has_killed_primary
         assert reader.run("jobs -r") == ""
     assert "Traceback" not in log.read_text()
