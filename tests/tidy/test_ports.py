@@ -30,7 +30,7 @@ def find_ports(file: str, pattern: str) -> set[int]:
 
 
 def engine_default(section: str, key: str) -> int:
-    default = engine_schema.SECTIONS[section].directives[key].default
+    default = engine_schema.SECTIONS[section].keys[key].default
     assert isinstance(default, int)
     return default
 
