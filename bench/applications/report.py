@@ -62,6 +62,11 @@ STORES: Final = {
     DEFAULT_REDIS: "Redis with its defaults, which can lose acknowledged writes",
 }
 """The README's names of the other stores."""
+TEN_READS: Final = {
+    CURRENT: "PostgreSQL, with ten reads for each write",
+    LEASED: 'The same, if Unisono has `reads="leased"`',
+}
+"""The README's names of the rows that come from the table `reads`."""
 MISSING: Final = "not measured yet"
 
 Results: TypeAlias = dict[str, dict[str, Any]]
@@ -134,13 +139,26 @@ def describe_speed(
     words: tuple[str, str] = ("faster", "slower"),
 ) -> str:
     """Say how `subject` compares with another system, with a loss in bold."""
+    speed, slowness = _compare(result, subject, other)
+    return f"**{slowness.describe(words[1])}**" if speed.high < 1 else speed.describe(words[0])
+
+
+def summarise_speed(result: dict[str, Any], other: str, subject: str = CURRENT) -> str:
+    """Say how `subject` compares with another system in one ratio, with a loss in bold."""
+    speed, slowness = _compare(result, subject, other)
+    ratio, word = (speed, "faster") if speed.median >= 1 else (slowness, "slower")
+    text = f"{ratio.median:.2f}\N{MULTIPLICATION SIGN} {word}"
+    if speed.includes_one:
+        return f"inconclusive ({text})"
+    return f"**{text}**" if speed.high < 1 else text
+
+
+def _compare(result: dict[str, Any], subject: str, other: str) -> tuple[Ratio, Ratio]:
+    """Return how many times faster `subject` is than `other`, and how many times slower."""
     ours, theirs = result["rounds"][subject], result["rounds"][other]
     if result["unit"] != "/s":
         ours, theirs = theirs, ours
-    speed = Ratio.of(ours, theirs)
-    if speed.high < 1:
-        return f"**{Ratio.of(theirs, ours).describe(words[1])}**"
-    return speed.describe(words[0])
+    return Ratio.of(ours, theirs), Ratio.of(theirs, ours)
 
 
 def targets_table(targets: Iterable[Target]) -> str:
@@ -181,12 +199,16 @@ def comparison(results: Results) -> str:
 def summary(tables: Mapping[str, Results]) -> str:
     """Return the README's tables."""
 
-    def describe(table: str, row: str, other: str) -> str:
-        return describe_speed(tables[table][row], other) if table in tables else MISSING
+    def describe(table: str, row: str, other: str, subject: str = CURRENT) -> str:
+        return summarise_speed(tables[table][row], other, subject) if table in tables else MISSING
 
     stores = [
         [title, describe("fleet", RATE, name), describe("fleet", ALONE, name)]
         for name, title in STORES.items()
+    ]
+    stores += [
+        [title, *(describe("reads", row, POSTGRES, subject) for row in (PAGES, PAGE_ALONE))]
+        for subject, title in TEN_READS.items()
     ]
     rings = [
         [row[0].upper() + row[1:], describe("corosync", row, COROSYNC)]

@@ -59,6 +59,34 @@ def test_a_difference_must_show_in_every_round(ours: list[float], expected: str)
     assert text.replace("\N{MULTIPLICATION SIGN}", "x").replace("\N{EN DASH}", "-") == expected
 
 
+@pytest.mark.parametrize(
+    ("unit", "ours", "expected"),
+    [
+        ("/s", [110, 150, 200], "1.50x faster"),
+        ("/s", [99, 150, 200], "inconclusive (1.50x faster)"),
+        ("/s", [50, 80, 100], "inconclusive (1.25x slower)"),
+        ("/s", [20, 25, 50], "**4.00x slower**"),
+        ("µs", [20, 25, 50], "4.00x faster"),
+        ("µs", [110, 150, 200], "**1.50x slower**"),
+    ],
+)
+def test_summary_has_one_ratio_and_a_verdict(unit: str, ours: list[float], expected: str) -> None:
+    result = report.collect(unit, {report.CURRENT: ours, "other": [100] * 3})
+    text = report.summarise_speed(result, "other")
+    assert text.replace("\N{MULTIPLICATION SIGN}", "x") == expected
+
+
+def test_summary_shows_ten_reads_without_and_with_the_lease() -> None:
+    rounds = {report.CURRENT: [50], report.LEASED: [400], report.POSTGRES: [100]}
+    results = {
+        report.PAGES: report.collect("/s", rounds),
+        report.PAGE_ALONE: report.collect("µs", rounds),
+    }
+    text = report.summary({"reads": results}).replace("\N{MULTIPLICATION SIGN}", "x")
+    assert "ten reads for each write | **2.00x slower** | 2.00x faster |" in text
+    assert '`reads="leased"` | 4.00x faster | **4.00x slower** |' in text
+
+
 def test_rates_must_be_higher_and_times_lower() -> None:
     rounds = {"other": [100], report.CURRENT: [300]}
     results = {
