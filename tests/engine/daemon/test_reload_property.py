@@ -246,8 +246,11 @@ def test_many_reloadable_keys_change_together(node: LiveNode, transport: str) ->
         for key in random.sample(keys, 20):
             edited = file | random.choice(list(edits(key)))
             with suppress(ConfigErrors):
-                node.read(render(edited))
-                file = edited
+                ring = node.read(render(edited)).ring
+                # Otherwise a start gives up on the absent peers before its ring has formed, and
+                # differs from the reload by its age.
+                if ring.send_join_ns < ring.token_timeout_ns:
+                    file = edited
         return file
 
     for _ in range(10):
