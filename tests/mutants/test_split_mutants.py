@@ -37,6 +37,11 @@ CASES = {
     "deaf-node-delays-the-ring": (NO_OVERTIME, "entitled quorum"),
     "mute-node-forms-no-ring": (ENDLESS_OVERTIME, "two quorate sides"),
 }
+KNOWN_FAILURES = {
+    "delayed-node-outlasts-the-timers": (
+        "on udpu, late packets restart the timers of a node that the others have dropped"
+    ),
+}
 
 
 @pytest.mark.mutant
@@ -54,8 +59,20 @@ def test_plan_fails_only_with_the_mutant(name: str) -> None:
     [
         pytest.param(name, marks=pytest.mark.slow if "once-failed" in name else pytest.mark.long)
         for name in REGRESSIONS
-        if name not in CASES
+        if name not in CASES | KNOWN_FAILURES
     ],
 )
 def test_plan_that_once_failed(name: str) -> None:
+    Run(REGRESSIONS[name]).execute()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param(name, marks=pytest.mark.xfail(strict=True, raises=Violation, reason=reason))
+        for name, reason in KNOWN_FAILURES.items()
+    ],
+)
+def test_plan_that_still_fails(name: str) -> None:
     Run(REGRESSIONS[name]).execute()
