@@ -3,19 +3,92 @@
 Replay, corruption and forgery are not Byzantine faults here: the transport must neutralise them.
 """
 
+import gc
 from collections.abc import Sequence
-from typing import Any
+from copy import deepcopy
+from functools import partial
+from random import Random
+from typing import Any, Final
+
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 
 from tests.simulation.attacker import Attacker
 from tests.simulation.byzantine_cluster import counterfeit
+from tests.simulation.campaign_cluster import SecureCampaignCluster
 from unisono._base.ids import MS, NodeId, RingId, RingSeq
+from unisono.engine.net.links.events import Paused
+from unisono.engine.net.links.link_config import LinkConfig
+from unisono.engine.net.ust.context import Context
+from unisono.engine.net.ust.events import KeysChanged
+from unisono.engine.net.ust.machine import SecureTransport
+from unisono.testing.simulator import trace
 from unisono.testing.simulator.linked_cluster import Origin
 from unisono.testing.simulator.network import NetworkOptions
-from unisono.testing.simulator.secure_cluster import Keys, SecureCluster
+from unisono.testing.simulator.secure_cluster import Keys, RecordingCipher, SecureNode
+
+_SHARED_CIPHERS: Final = (AESGCM, ChaCha20Poly1305)
+"""Stateless cipher types that cannot be deep-copied, and are shared between snapshots instead."""
 
 
-class AttackedCluster(SecureCluster):
+class AttackedNode(SecureNode):
+    """A secure node that supports key changes and snapshots."""
+
+    _snapshot: tuple[SecureTransport, Context] | None
+    """The transport state saved by the last `snapshot`."""
+
+    def _create_transport(
+        self, process: trace.Process, plan: LinkConfig, random: Random
+    ) -> SecureTransport:
+        self._snapshot = None
+        return super()._create_transport(process, plan, random)
+
+    def set_keys(self, keys: Keys, *, live: bool) -> None:
+        """Install keys for the next start and, with `live`, load them into the running daemon."""
+        self.keys = keys
+        if live and self.transport is not None and not self.paused:
+            ring, held = self._keyring(), self._context.keyring
+            held.active, held.next, held.previous = ring.active, ring.next, ring.previous
+            self._report_keys(self.process)
+            self.submit_to_transport(KeysChanged())
+
+    def snapshot(self) -> None:
+        """Save a copy of the transport's state."""
+        if self.transport is not None:
+            self._snapshot = self._copy((self.transport, self._context))
+
+    def roll_back(self, *, noticed: bool) -> None:
+        """Restore the transport's state from the snapshot. The entropy stream is not rewound."""
+        if self.transport is None or self.paused or self._snapshot is None:
+            return
+        self.transport, self._context = self._copy(self._snapshot)
+        self._recording.reset_attribution()
+        self.world.trace.emit(trace.RolledBack(self._now, self.process, noticed))
+        if noticed:
+            self.submit_to_transport(Paused())
+        self._clock_changed()
+
+    def _copy(self, state: Any) -> Any:
+        """Return a deep copy that shares all cipher objects with the original."""
+        memo: dict[int, Any] = {}
+        level: list[object] = [state]
+        seen: set[int] = set()
+        while level:
+            unseen = [item for item in level if id(item) not in seen and not isinstance(item, type)]
+            seen.update(map(id, unseen))
+            memo.update((id(item), item) for item in unseen if isinstance(item, _SHARED_CIPHERS))
+            level = gc.get_referents(*(item for item in unseen if not _is_external(item)))
+        return deepcopy(state, memo)
+
+
+def _is_external(item: object) -> bool:
+    return isinstance(item, RecordingCipher | partial) or callable(item)
+
+
+class AttackedCluster(SecureCampaignCluster):
     """A secure cluster with the faults that involve its keys or an attacker."""
+
+    nodes: dict[NodeId, AttackedNode]  # type: ignore[assignment]  # `_create_node` creates only this type.
+    node_class = AttackedNode
 
     def __init__(self, node_ids: Sequence[NodeId], **options: Any) -> None:
         super().__init__(node_ids, **options)

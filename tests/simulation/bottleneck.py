@@ -8,13 +8,13 @@ from functools import partial
 from random import Random
 from typing import Final
 
+from tests.simulation.campaign_cluster import CampaignCluster
 from tests.simulation.gray.deployment import Deployment
+from tests.simulation.stub_services import StubServices
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono.testing.simulator.checkers import ring_checkers
-from unisono.testing.simulator.cluster import Cluster
 from unisono.testing.simulator.network import Network, NetworkOptions
 from unisono.testing.simulator.scheduler import Scheduler
-from unisono.testing.simulator.stub_services import StubServices
 
 PAYLOAD_BYTES: Final = 1_420
 OVERHEAD_BYTES: Final = 94
@@ -64,7 +64,7 @@ class Switch(Network):
         return self._random.random() >= port.loss
 
 
-class BottleneckCluster(Cluster):
+class BottleneckCluster(CampaignCluster):
     """A formed ring with the default settings of the secure transport."""
 
     network: Switch

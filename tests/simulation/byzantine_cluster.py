@@ -3,14 +3,14 @@
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from tests.simulation.campaign_cluster import CampaignCluster
 from unisono._base.ids import NodeId, RingId, RingSeq
 from unisono.engine.totem import wire
-from unisono.testing.simulator.cluster import Cluster
 
 U32: Final = 0xFFFF_FFFF
 
 
-class ByzantineCluster(Cluster):
+class ByzantineCluster(CampaignCluster):
     """A cluster with the faults that any host on an unauthenticated network can cause."""
 
     def eavesdrop(self) -> None:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from itertools import count
 from typing import Final
 
+from tests.simulation.payloads import PayloadGenerator
 from tests.simulation.workload import ClientAction
 from unisono._base.errors import CsError, WireError, explain_uncertain_commit
 from unisono._base.ids import MS, ClientId, Credentials, NodeId, Pid
@@ -33,7 +34,7 @@ from unisono.engine.wire.stream_protocol import decode_batch, encode_batch
 from unisono.testing.simulator import trace
 from unisono.testing.simulator.checkers import Violation
 from unisono.testing.simulator.cluster import Cluster
-from unisono.testing.simulator.messages import PayloadGenerator, key_of
+from unisono.testing.simulator.messages import key_of
 from unisono.testing.simulator.node import PendingRequest, SimulatedNode, Unread
 
 _FIRST_PID: Final = 1_000

@@ -3,21 +3,22 @@
 from dataclasses import replace
 from random import Random
 
+from tests.simulation.campaign_cluster import CampaignCluster
 from tests.simulation.fast_path import RandomFastPath
 from unisono._base.ids import SECOND, NodeId
 from unisono.testing.simulator.checkers import ring_checkers
-from unisono.testing.simulator.cluster import Cluster, ring_settings
+from unisono.testing.simulator.cluster import ring_settings
 from unisono.testing.simulator.network import NetworkOptions
 
 
-def run_conversation(seed: int) -> Cluster:
+def run_conversation(seed: int) -> CampaignCluster:
     """Let all nodes send in turn, split the ring or crash a node, and check the outcome."""
     random, quiet = Random(seed), NetworkOptions(delay_mean_ns=20_000)
     nodes = [NodeId(number) for number in range(1, random.randint(2, 7) + 1)]
     settings = ring_settings(300)
     if seed % 2:  # as on knet and ust, where the token may take several packets
         settings = replace(settings, net_mtu_bytes=65_000)
-    cluster = Cluster(
+    cluster = CampaignCluster(
         nodes, seed=str(seed), settings=settings, options=quiet, checkers=ring_checkers()
     )
     cluster.world.short_way = RandomFastPath(seed)

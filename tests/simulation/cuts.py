@@ -8,6 +8,7 @@ from functools import partial
 from itertools import combinations, permutations
 from typing import Final, TypeAlias
 
+from tests.simulation.campaign_cluster import CampaignCluster, SecureCampaignCluster
 from tests.simulation.checkers.availability import is_probe_commit
 from tests.simulation.checkers.cuts import (
     STABILISE_TIMEOUTS,
@@ -19,9 +20,9 @@ from tests.simulation.gray.clients import Probe
 from unisono._base.ids import MS, NodeId
 from unisono.engine.services import ServiceManager
 from unisono.testing.simulator.checkers import Checker, Violation, group_checkers, ring_checkers
-from unisono.testing.simulator.cluster import Cluster, engine_settings, ring_settings
+from unisono.testing.simulator.cluster import engine_settings, ring_settings
 from unisono.testing.simulator.network import NetworkOptions
-from unisono.testing.simulator.secure_cluster import SecureCluster, SecureOptions
+from unisono.testing.simulator.secure_cluster import SecureOptions
 from unisono.testing.simulator.trace import GroupCommitted
 
 Cut: TypeAlias = tuple[NodeId, NodeId]
@@ -50,7 +51,7 @@ def has_majority(count: int, cuts: Sequence[Cut]) -> bool:
 class _Writers:
     """A probe on every node. The ring may keep a broken pair only as long as it can deliver."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: CampaignCluster) -> None:
         self._cluster = cluster
         self._probes = {
             node: Probe(ipc_of(cluster, node), cluster.payload_generator) for node in cluster.nodes
@@ -73,18 +74,18 @@ class _Writers:
             self._served.add(record.process.node)
 
 
-def run_cuts(count: int, cuts: Sequence[Cut], *, is_secure: bool) -> Cluster:
+def run_cuts(count: int, cuts: Sequence[Cut], *, is_secure: bool) -> CampaignCluster:
     """Form a ring, apply the cuts and heal them, checking each phase. Raises Violation."""
     settings = ring_settings(TOKEN_MS)
     timeouts = settings.token_timeout_ns + settings.consensus_ns
     nodes = [NodeId(number) for number in range(1, count + 1)]
     cluster_class = (
         partial(
-            SecureCluster,
+            SecureCampaignCluster,
             secure_options=SecureOptions(ping_interval_ns=100 * MS, ping_timeout_ns=400 * MS),
         )
         if is_secure
-        else Cluster
+        else CampaignCluster
     )
     cluster = cluster_class(
         nodes,

@@ -5,10 +5,10 @@ This module only records; verification is left to the checkers.
 
 from dataclasses import dataclass
 
+from tests.simulation.campaign_cluster import TWIN_INCARNATION_OFFSET
 from tests.simulation.trace_text import TraceText
 from unisono._base.ids import NodeId
 from unisono.testing.simulator import trace
-from unisono.testing.simulator.cluster import TWIN_INCARNATION_OFFSET
 
 
 @dataclass(slots=True)

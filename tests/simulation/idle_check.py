@@ -8,13 +8,14 @@ import gc
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Final
 
+from tests.simulation.campaign_cluster import CampaignCluster
 from tests.simulation.clients import ipc_of
 from unisono._base.ids import MS
 from unisono._base.log_events import LogEvent
 from unisono.engine.core import STALLED_CLIENT_POLL_NS
 from unisono.engine.services.readers import INCIDENT_END_NS
 from unisono.testing.simulator import trace
-from unisono.testing.simulator.cluster import Cluster
+from unisono.testing.simulator.linked_cluster import LinkedNode
 from unisono.testing.simulator.node import SimulatedNode
 from unisono.testing.simulator.secure_cluster import RecordingCipher
 
@@ -38,7 +39,7 @@ _EXTERNAL_TYPES: Final = (
 """Types at which the memory scan stops, because they lead out of a state machine."""
 
 
-def check_idle(cluster: Cluster) -> None:
+def check_idle(cluster: CampaignCluster) -> None:
     """Leave a settled cluster idle for a while, then emit its traffic and memory use."""
     if not (
         cluster.trace.subscribers(trace.IdleMeasured)
@@ -79,7 +80,7 @@ def check_idle(cluster: Cluster) -> None:
         _emit_memory(cluster, host, len(groups), len(clients))
 
 
-def _log_events(cluster: Cluster) -> int:
+def _log_events(cluster: CampaignCluster) -> int:
     """Return the number of ring and service log events, which an idle ring should not emit.
 
     Routine token events are excluded, as are those of the transport, which has its own timers.
@@ -89,13 +90,10 @@ def _log_events(cluster: Cluster) -> int:
     return sum(count for event, count in log_events if event // BLOCK not in excluded_blocks)
 
 
-def _emit_memory(cluster: Cluster, host: SimulatedNode, groups: int, clients: int) -> None:
-    parts = {
-        "ring": host.totem,
-        "services": host.services,
-        "clients' requests": host.waiting,
-        **host.extra_components,
-    }
+def _emit_memory(cluster: CampaignCluster, host: SimulatedNode, groups: int, clients: int) -> None:
+    parts = {"ring": host.totem, "services": host.services, "clients' requests": host.waiting}
+    if isinstance(host, LinkedNode):
+        parts["transport"] = host.transport
     for part, root in parts.items():
         objects, payload = measure_memory(root)
         cluster.trace.emit(

@@ -11,23 +11,24 @@ from random import Random
 from typing import Final
 
 from tests.simulation.byzantine_cluster import counterfeit
+from tests.simulation.campaign_cluster import LinkedCampaignCluster
 from tests.simulation.knet_node import KnetNode, KnetOptions
+from tests.simulation.stub_services import StubServices
 from unisono._base.ids import NodeId, RingId, RingSeq
 from unisono.engine.config.settings import RingSettings
 from unisono.engine.core import Services
 from unisono.engine.net.knet.crypto import PacketCrypto
 from unisono.engine.net.knet.wire import Data, encode_packet
 from unisono.testing.simulator.checkers import Checker
-from unisono.testing.simulator.linked_cluster import Addresses, LinkedCluster, LinkedNode, Origin
+from unisono.testing.simulator.linked_cluster import Addresses, LinkedNode, Origin
 from unisono.testing.simulator.network import NetworkOptions
-from unisono.testing.simulator.stub_services import StubServices
 
 AUTHKEY_BYTES: Final = 256
 CAPTURED_MAX: Final = 512
 """The number of packets that the eavesdropper keeps."""
 
 
-class KnetCluster(LinkedCluster):
+class KnetCluster(LinkedCampaignCluster):
     """A simulated cluster whose nodes communicate over knet."""
 
     nodes: dict[NodeId, KnetNode]  # type: ignore[assignment]  # `_create_node` creates only this type.

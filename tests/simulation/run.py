@@ -11,6 +11,7 @@ from functools import partial
 from tests.simulation.attacked_cluster import AttackedCluster
 from tests.simulation.attacks import is_harmless
 from tests.simulation.byzantine_cluster import ByzantineCluster
+from tests.simulation.campaign_cluster import CampaignCluster
 from tests.simulation.checkers import (
     attack_checkers,
     knet_checkers,
@@ -30,6 +31,7 @@ from tests.simulation.knet_cluster import KnetCluster
 from tests.simulation.knet_faults import is_harmless_for_knet, writes_clear
 from tests.simulation.plan import GRAY, KNET, RING, SECURE, Plan, Request, draw_plan
 from tests.simulation.quorum_options import with_options
+from tests.simulation.stub_services import StubServices
 from tests.simulation.workload import Message
 from unisono._base.ids import MS, NodeId
 from unisono.engine.config.settings import RingSettings, TransportSettings
@@ -37,9 +39,8 @@ from unisono.engine.core import Services
 from unisono.engine.services import ServiceManager
 from unisono.testing.simulator import trace
 from unisono.testing.simulator.checkers import Checker, Violation, group_checkers, ring_checkers
-from unisono.testing.simulator.cluster import Cluster, engine_settings
+from unisono.testing.simulator.cluster import engine_settings
 from unisono.testing.simulator.scheduler import Livelock
-from unisono.testing.simulator.stub_services import StubServices
 
 __all__ = ["Outcome", "Request", "run_plan", "run_seed"]
 
@@ -114,7 +115,7 @@ def run_plan(
     )
 
 
-def _build(plan: Plan, checkers: Sequence[Checker]) -> Cluster:
+def _build(plan: Plan, checkers: Sequence[Checker]) -> CampaignCluster:
     if plan.stack == GRAY:
         return gray_cluster(
             plan.nodes, plan.deployment, seed=plan.seed, options=plan.quiet, checkers=checkers
@@ -133,7 +134,7 @@ def _build(plan: Plan, checkers: Sequence[Checker]) -> Cluster:
             return ServiceManager(settings, highest_expected=expected_votes.get(node, 0))
         return StubServices(node, is_stream=plan.is_stream)
 
-    cluster_class: Callable[..., Cluster] = ByzantineCluster
+    cluster_class: Callable[..., CampaignCluster] = ByzantineCluster
     if plan.stack == SECURE:
         cluster_class = partial(AttackedCluster, secure_options=plan.secure_options)
     elif plan.stack == KNET:
@@ -192,7 +193,7 @@ def _is_byzantine(plan: Plan) -> bool:
     )
 
 
-def _fault_phase(plan: Plan, cluster: Cluster) -> None:
+def _fault_phase(plan: Plan, cluster: CampaignCluster) -> None:
     """Schedule the node starts, faults and workload, and run to the end of the fault phase."""
     at = cluster.scheduler.at
     for time, node in plan.starts:
@@ -206,12 +207,12 @@ def _fault_phase(plan: Plan, cluster: Cluster) -> None:
     cluster.run_until(plan.length_ns)
 
 
-def _send(cluster: Cluster, message: Message) -> None:
+def _send(cluster: CampaignCluster, message: Message) -> None:
     if cluster.nodes[message.node].running:
         cluster.send(message.node, message.size, safe=message.safe)
 
 
-def _recovery_phase(plan: Plan, cluster: Cluster) -> None:
+def _recovery_phase(plan: Plan, cluster: CampaignCluster) -> None:
     """Clear all faults, wait for a common view, and check that every node can still send."""
     deadline = cluster.clear_faults(plan.quiet)
     if not cluster.run_until_converged(deadline):

@@ -7,12 +7,14 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import Any, Final
 
+from tests.simulation.campaign_cluster import CampaignCluster
 from tests.simulation.clients import SimulatedClient, SimulatedIpc
 from tests.simulation.delivery_log import DeliveryLog
 from tests.simulation.gray.cluster import GrayCluster, gray_cluster
 from tests.simulation.gray.deployment import Deployment
 from tests.simulation.interceptor import Interceptor
 from tests.simulation.quorum_options import with_options
+from tests.simulation.stub_services import StubServices
 from tests.simulation.trace_text import TraceText
 from unisono._base.ids import MS, NodeId
 from unisono._base.log_events import LogEvent
@@ -22,11 +24,10 @@ from unisono.engine.services import ServiceManager
 from unisono.engine.wire.service.header import GROUP_EXTENSION
 from unisono.testing.simulator.checkers import Checker, Liveness, group_checkers, ring_checkers
 from unisono.testing.simulator.checkers.resources import BoundedQueues
-from unisono.testing.simulator.cluster import Cluster, engine_settings, ring_settings
+from unisono.testing.simulator.cluster import engine_settings, ring_settings
 from unisono.testing.simulator.messages import key_of
 from unisono.testing.simulator.network import NetworkOptions
 from unisono.testing.simulator.node import SimulatedNode
-from unisono.testing.simulator.stub_services import StubServices
 
 TOKEN_MS: Final = 1_000
 FAIL_RECV_ROTATIONS: Final = 2_500
@@ -64,11 +65,11 @@ class ScenarioEnv:
         self.delivery_log = DeliveryLog(self.lines)
         self.block_start = 0
         """The virtual time at which the current block of commands started."""
-        self._cluster: Cluster | None = None
+        self._cluster: CampaignCluster | None = None
         self._interceptor: Interceptor | None = None
 
     @property
-    def cluster(self) -> Cluster:
+    def cluster(self) -> CampaignCluster:
         """The cluster created by the `nodes` command. Raises ScriptError if there is none yet."""
         if self._cluster is None:
             raise ScriptError("the first command must be `nodes`")
@@ -106,8 +107,8 @@ class ScenarioEnv:
 
     def _clear_cluster(
         self, numbers: list[NodeId], args: list[str], options: dict[str, str]
-    ) -> Cluster:
-        cluster = Cluster(
+    ) -> CampaignCluster:
+        cluster = CampaignCluster(
             numbers,
             seed="script",
             settings=replace(

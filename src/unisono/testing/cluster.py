@@ -102,21 +102,6 @@ class PropertyBroken(AssertionError):
     """
 
 
-def _choose_world(failover: Failover) -> Callable[..., simulated.Cluster]:
-    """Return the cheapest kind of simulation that can detect failures in this time."""
-    if not failover.timeout_ns:
-        return simulated.Cluster
-    from unisono.testing.simulator.secure_cluster import SecureCluster, SecureOptions
-
-    link = LinkSettings(0, 0)
-    options = SecureOptions(
-        ping_interval_ns=link.ping_interval_ns,
-        ping_timeout_ns=link.ping_timeout_ns,
-        failover_ns=failover.timeout_ns,
-    )
-    return partial(SecureCluster, secure_options=options)
-
-
 class Cluster:
     """A simulated cluster with a virtual network and virtual time.
 
@@ -179,7 +164,7 @@ class Cluster:
         """The IDs of all nodes, in ascending order."""
         self._random = Random(f"{seed}/testing")
         failover = parse_failover(failover_timeout, nodes)
-        self._world = _choose_world(failover)(
+        self._world = self._choose_world(failover)(
             node_ids,
             seed=str(seed),
             settings=_settings or RingSettings(),
@@ -761,6 +746,21 @@ class Cluster:
             return SimulatedHost(lambda: self.now, ProcessIdentity("", 0, 0), {}, 0)
         identity = ProcessIdentity(f"{process.node}.{self._boots[process.node]}", process.pid, 0)
         return SimulatedHost(lambda: self.now, identity, self._processes, process.node)
+
+    @staticmethod
+    def _choose_world(failover: Failover) -> Callable[..., simulated.Cluster]:
+        """Return the cheapest kind of simulation that can detect failures in this time."""
+        if not failover.timeout_ns:
+            return simulated.Cluster
+        from unisono.testing.simulator.secure_cluster import SecureCluster, SecureOptions
+
+        link = LinkSettings(0, 0)
+        options = SecureOptions(
+            ping_interval_ns=link.ping_interval_ns,
+            ping_timeout_ns=link.ping_timeout_ns,
+            failover_ns=failover.timeout_ns,
+        )
+        return partial(SecureCluster, secure_options=options)
 
     def _is_reachable(self, source: int, target: int) -> bool:
         network: Any = self._world.network

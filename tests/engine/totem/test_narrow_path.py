@@ -4,22 +4,22 @@ from dataclasses import replace
 
 import pytest
 
+from tests.simulation.campaign_cluster import CampaignCluster
 from tests.simulation.gray.deployment import Deployment
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono._base.log_events import LogEvent
 from unisono.testing.simulator.checkers import ring_checkers
-from unisono.testing.simulator.cluster import Cluster
 from unisono.testing.simulator.network import NetworkOptions
 
 pytestmark = pytest.mark.long
 each_direction = pytest.mark.parametrize("direction", ["in", "out", "in and out"])
 
 
-def narrowed(count: int, direction: str, path_bytes: int = 576, netmtu: int = 0) -> Cluster:
+def narrowed(count: int, direction: str, path_bytes: int = 576, netmtu: int = 0) -> CampaignCluster:
     """Return a formed ring on udpu, in which the path of the last node has just become narrow."""
     nodes = [NodeId(number) for number in range(1, count + 1)]
     settings = Deployment("udpu").settings(nodes).ring
-    cluster = Cluster(
+    cluster = CampaignCluster(
         nodes,
         seed="narrow",
         settings=replace(settings, net_mtu_bytes=netmtu or settings.net_mtu_bytes),
@@ -36,7 +36,7 @@ def narrowed(count: int, direction: str, path_bytes: int = 576, netmtu: int = 0)
     return cluster
 
 
-def assert_delivers(cluster: Cluster, size: int, messages: int) -> None:
+def assert_delivers(cluster: CampaignCluster, size: int, messages: int) -> None:
     """Let the nodes take turns to send, and check that the same ring delivers it all promptly."""
     views = cluster.trace.counts["Installed"]
     for _ in range(messages):

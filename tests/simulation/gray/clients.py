@@ -6,10 +6,10 @@ Each is polled periodically and reconnects when its daemon has restarted.
 from typing import Final
 
 from tests.simulation.clients import SimulatedClient, SimulatedIpc
+from tests.simulation.payloads import PayloadGenerator
 from unisono._base.ids import SECOND
 from unisono._base.limits import KIB
 from unisono.testing.simulator import trace
-from unisono.testing.simulator.messages import PayloadGenerator
 
 PROBE_BYTES: Final = 2_000
 """The size of a probe, which needs full-sized packets and therefore a correct path MTU."""

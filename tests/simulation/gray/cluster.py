@@ -5,6 +5,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from tests.simulation.attacked_cluster import AttackedCluster
+from tests.simulation.campaign_cluster import LinkedCampaignCluster
 from tests.simulation.checkers import availability_checkers
 from tests.simulation.checkers.availability import RETURN_NS, Bounds
 from tests.simulation.clients import SimulatedIpc, ipc_of
@@ -21,7 +22,6 @@ from unisono.engine.config.settings import KNET, RingSettings, Settings
 from unisono.engine.services import ServiceManager
 from unisono.testing.simulator import trace
 from unisono.testing.simulator.checkers import Checker, group_checkers, ring_checkers
-from unisono.testing.simulator.linked_cluster import LinkedCluster
 from unisono.testing.simulator.network import NetworkOptions
 from unisono.testing.simulator.secure_cluster import SecureOptions
 
@@ -30,7 +30,7 @@ POLL_NS: Final = 100 * MS
 LAN: Final = NetworkOptions()
 
 
-class GrayCluster(LinkedCluster):
+class GrayCluster(LinkedCampaignCluster):
     """A cluster that measures its own availability. Create it with `gray_cluster`."""
 
     def __init__(

@@ -4,12 +4,11 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
 
+from tests.simulation.campaign_cluster import CampaignCluster, LinkedCampaignCluster
 from tests.simulation.clients import ipc_of
 from tests.simulation.gray.clients import GreedyClient, StoppedClient
 from tests.simulation.gray.fault import NETWORK_KINDS, GrayFault
 from unisono._base.ids import MS, NodeId
-from unisono.testing.simulator.cluster import Cluster
-from unisono.testing.simulator.linked_cluster import LinkedCluster
 
 IPV4_UDP_HEADER_BYTES: Final = 28
 _CLIENTS: Final[dict[str, type[GreedyClient | StoppedClient]]] = {
@@ -21,7 +20,7 @@ _CLIENTS: Final[dict[str, type[GreedyClient | StoppedClient]]] = {
 class Injector:
     """The active gray faults of one cluster."""
 
-    def __init__(self, cluster: Cluster, set_stale: Callable[[NodeId, bool], None]) -> None:
+    def __init__(self, cluster: CampaignCluster, set_stale: Callable[[NodeId, bool], None]) -> None:
         """Create the injector. `set_stale` replaces a node's configuration file."""
         self._cluster = cluster
         self._set_stale = set_stale
@@ -32,7 +31,7 @@ class Injector:
         """The intermittent faults that are in the bad part of their period, with their node."""
         self._clients: dict[tuple[GrayFault, NodeId], GreedyClient | StoppedClient] = {}
         self._planes = [cluster.network]
-        if isinstance(cluster, LinkedCluster):
+        if isinstance(cluster, LinkedCampaignCluster):
             self._planes = list(cluster.fabric.planes)
             cluster.fabric.listeners.append(partial(self._reject, cluster))
 
@@ -150,7 +149,12 @@ class Injector:
     # -- paths -------------------------------------------------------------------------------------
 
     def _reject(
-        self, cluster: LinkedCluster, source: NodeId, target: NodeId, link: int, _packet: bytes
+        self,
+        cluster: LinkedCampaignCluster,
+        source: NodeId,
+        target: NodeId,
+        link: int,
+        _packet: bytes,
     ) -> None:
         for fault in self.active:
             if fault.kind == "reject" and fault.link in (None, link):

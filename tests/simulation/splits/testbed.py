@@ -4,6 +4,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Any, cast
 
+from tests.simulation.campaign_cluster import CampaignCluster, SecureCampaignCluster
 from tests.simulation.checkers.splits import PauseChanged
 from tests.simulation.knet_cluster import KnetCluster
 from tests.simulation.knet_node import KnetNode, KnetOptions
@@ -23,11 +24,10 @@ from unisono.engine.net.links.link_config import make_link_config
 from unisono.engine.services import ServiceManager
 from unisono.engine.totem import Reconfigure
 from unisono.testing.simulator.checkers import Checker
-from unisono.testing.simulator.cluster import Cluster
 from unisono.testing.simulator.linked_cluster import LinkedNode
 from unisono.testing.simulator.network import NetworkOptions
 from unisono.testing.simulator.node import ConfigurationFile, SimulatedNode
-from unisono.testing.simulator.secure_cluster import SecureCluster, SecureNode, SecureOptions
+from unisono.testing.simulator.secure_cluster import SecureNode, SecureOptions
 
 
 class _HostFile(ConfigurationFile):
@@ -102,7 +102,7 @@ class _KnetNode(_Node, KnetNode):
         return dict.fromkeys(super()._extra_handlers(), self._ignore)
 
 
-class Testbed(Cluster):
+class Testbed(CampaignCluster):
     """The hosts of all nodes that a plan ever lists. Create it with `create_testbed`."""
 
     def __init__(
@@ -149,7 +149,7 @@ class Testbed(Cluster):
             )
 
 
-class _Secure(Testbed, SecureCluster):
+class _Secure(Testbed, SecureCampaignCluster):
     node_class = _SecureNode
 
 

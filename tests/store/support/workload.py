@@ -9,12 +9,14 @@ from typing import Any
 
 import pytest
 
+from tests.simulation.campaign_cluster import CampaignCluster
 from tests.simulation.fault import Fault, FaultWindow
 from tests.simulation.fault_profiles import FaultProfile, load_fault_profiles
 from tests.simulation.faults import apply, is_byzantine, plan_faults
 from tests.store.support.linearizability import History
 from unisono import Counter, Dict, Group
 from unisono._base.ids import SECOND, NodeId
+from unisono.engine.config.settings import Failover
 from unisono.testing import Cluster, Process
 from unisono.testing.cluster import QUIET
 
@@ -35,6 +37,15 @@ PROFILES = [
 
 FATAL_FAULTS = {"kill", "kill_within", "kill_in_send", "kill_in_state", "leave"}
 """Faults that terminate a daemon and lose its undelivered messages."""
+
+
+class _FaultyCluster(Cluster):
+    """A cluster that supports the faults of the ring's campaigns."""
+
+    @staticmethod
+    def _choose_world(failover: Failover) -> type[CampaignCluster]:
+        assert not failover.timeout_ns, "fast failover needs a cluster with links"
+        return CampaignCluster
 
 
 def disable_direct_channel(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -185,7 +196,7 @@ def run(
     `pause_seconds` is a client's longest pause between two calls.
     """
     random = Random(f"{seed}/objects")
-    cluster = Cluster(NODES, seed=seed)
+    cluster = _FaultyCluster(NODES, seed=seed)
     faults = sample_faults(cluster, random.choice(PROFILES), random)
     history = History()
     replicas: dict[int, Any] = {}

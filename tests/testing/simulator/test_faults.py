@@ -9,6 +9,7 @@ import pytest
 from tests.simulation.attacked_cluster import AttackedCluster
 from tests.simulation.attacks import ATTACKS
 from tests.simulation.byzantine_cluster import ByzantineCluster
+from tests.simulation.campaign_cluster import CampaignCluster
 from tests.simulation.checkers import secure_checkers
 from tests.simulation.clients import SimulatedIpc
 from tests.simulation.datagram_crafting import forge
@@ -45,7 +46,7 @@ from unisono.testing.simulator.checkers import (
     group_checkers,
     ring_checkers,
 )
-from unisono.testing.simulator.cluster import Cluster, engine_settings, ring_settings
+from unisono.testing.simulator.cluster import engine_settings, ring_settings
 from unisono.testing.simulator.network import Inlet, NetworkOptions
 from unisono.testing.simulator.node import SYNC
 from unisono.testing.simulator.secure_cluster import SecureOptions
@@ -54,7 +55,7 @@ ONE, TWO, THREE, FOUR = (NodeId(number) for number in range(1, 5))
 QUIET = NetworkOptions(delay_min_ns=100_000, delay_mean_ns=0)
 
 
-def build(*nodes: NodeId, strict: bool = True) -> Cluster:
+def build(*nodes: NodeId, strict: bool = True) -> CampaignCluster:
     cluster = ByzantineCluster(
         nodes or (ONE, TWO, THREE),
         seed="faults",
@@ -68,7 +69,7 @@ def build(*nodes: NodeId, strict: bool = True) -> Cluster:
     return cluster
 
 
-def build_knet() -> Cluster:
+def build_knet() -> CampaignCluster:
     cluster = KnetCluster(
         (ONE, TWO, THREE, FOUR),
         seed="faults",
@@ -83,7 +84,7 @@ def build_knet() -> Cluster:
     return cluster
 
 
-def build_secure() -> Cluster:
+def build_secure() -> CampaignCluster:
     cluster = AttackedCluster(
         (ONE, TWO, THREE, FOUR),
         seed="faults",
@@ -98,13 +99,13 @@ def build_secure() -> Cluster:
     return cluster
 
 
-def records(cluster: Cluster, kind: type) -> list[Any]:
+def records(cluster: CampaignCluster, kind: type) -> list[Any]:
     kept: list[Any] = []
     cluster.trace.listen(kind, kept.append)
     return kept
 
 
-def assert_recovers(cluster: Cluster, sends: bool = True) -> None:
+def assert_recovers(cluster: CampaignCluster, sends: bool = True) -> None:
     """Clear all faults and check that the cluster converges and delivers new messages."""
     deadline = cluster.clear_faults(QUIET)
     assert cluster.run_until_converged(deadline)
@@ -209,7 +210,7 @@ def test_start_cancels_pending_crash() -> None:
 # -- stable storage --------------------------------------------------------------------------------
 
 
-def churned() -> Cluster:
+def churned() -> CampaignCluster:
     """Return a cluster in which node 1 has created several rings, none of them still in use."""
     cluster = build()
     for _ in range(3):
@@ -259,7 +260,7 @@ def test_losing_store_of_an_active_ring_requires_force() -> None:
 # -- time -----------------------------------------------------------------------------------------
 
 
-def token_lost(cluster: Cluster, node: NodeId, maximum: int) -> int:
+def token_lost(cluster: CampaignCluster, node: NodeId, maximum: int) -> int:
     """Kill all other nodes and return the nanoseconds until `node` detects token loss."""
     begin = cluster.now
     cluster.world.log_events.clear()
@@ -400,7 +401,7 @@ def test_byzantine_datagrams_raise_no_exception() -> None:
 # -- clients --------------------------------------------------------------------------------------
 
 
-def build_with_clients() -> Cluster:
+def build_with_clients() -> CampaignCluster:
     nodes = (ONE, TWO)
     cluster = ByzantineCluster(
         nodes,
@@ -423,7 +424,7 @@ def build_with_clients() -> Cluster:
 
 
 def perform_action(
-    cluster: Cluster, node: NodeId, verb: str, *sizes: int, stall_ns: int = 0
+    cluster: CampaignCluster, node: NodeId, verb: str, *sizes: int, stall_ns: int = 0
 ) -> None:
     action = ClientAction(cluster.now, node, verb, 0, b"red", True, sizes, False, stall_ns)
     cluster.ipc[node].perform(action, cluster.payload_generator)

@@ -9,11 +9,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.simulation.campaign_cluster import CampaignCluster
 from tests.simulation.run import Request, run_seed
 from unisono._base.ids import MS, NodeId
 from unisono.testing.simulator import trace
 from unisono.testing.simulator.checkers import ring_checkers
-from unisono.testing.simulator.cluster import Cluster, ring_settings
+from unisono.testing.simulator.cluster import ring_settings
 from unisono.testing.simulator.html_report import FaultTimeline, Recorder, render
 from unisono.testing.simulator.network import NetworkOptions
 
@@ -186,8 +187,8 @@ def test_oversized_run_is_truncated_with_a_note() -> None:
     assert notes[2:] == ["token moves were not recorded"]
 
 
-def make_cluster(nodes: int) -> Cluster:
-    return Cluster(
+def make_cluster(nodes: int) -> CampaignCluster:
+    return CampaignCluster(
         [NodeId(number + 1) for number in range(nodes)],
         seed="picture",
         settings=ring_settings(500),

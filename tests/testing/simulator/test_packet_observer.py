@@ -5,7 +5,9 @@ from dataclasses import replace
 
 import pytest
 
+from tests.simulation.campaign_cluster import CampaignCluster
 from tests.simulation.idle_check import check_idle, measure_memory
+from tests.simulation.stub_services import StubServices
 from unisono._base.ids import SECOND, NodeId
 from unisono.engine.config.settings import RingSettings
 from unisono.engine.core import Services
@@ -14,9 +16,8 @@ from unisono.engine.totem.ordering import Retransmission
 from unisono.testing.simulator import trace
 from unisono.testing.simulator.checkers import Checker, Violation, ring_checkers
 from unisono.testing.simulator.checkers.ordering import SequenceUniqueness
-from unisono.testing.simulator.cluster import Cluster, engine_settings, ring_settings
+from unisono.testing.simulator.cluster import engine_settings, ring_settings
 from unisono.testing.simulator.network import NetworkOptions
-from unisono.testing.simulator.stub_services import StubServices
 
 NODES = [NodeId(node) for node in (1, 2, 3)]
 OPTIONS = NetworkOptions(delay_min_ns=50_000, delay_mean_ns=10_000)
@@ -29,8 +30,8 @@ def engine(node: NodeId, ring: RingSettings) -> Services:
 def build(
     create_services: Callable[[NodeId, RingSettings], Services] = StubServices,
     checkers: Sequence[Checker] = (),
-) -> Cluster:
-    return Cluster(
+) -> CampaignCluster:
+    return CampaignCluster(
         NODES,
         seed="tap",
         settings=ring_settings(300),
@@ -40,13 +41,13 @@ def build(
     )
 
 
-def settle(cluster: Cluster) -> None:
+def settle(cluster: CampaignCluster) -> None:
     for node in NODES:
         cluster.start(node)
     cluster.run_until(SECOND)
 
 
-def collect(cluster: Cluster, kind: type) -> list[trace.Fact]:
+def collect(cluster: CampaignCluster, kind: type) -> list[trace.Fact]:
     facts: list[trace.Fact] = []
     cluster.trace.listen(kind, facts.append)
     return facts

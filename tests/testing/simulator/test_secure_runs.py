@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from tests.simulation.attacks import ATTACKS, is_harmless
+from tests.simulation.campaign_cluster import CampaignFabric
 from tests.simulation.fault import Fault, FaultWindow
 from tests.simulation.fault_profiles import FaultProfileError
 from tests.simulation.plan import SECURE, Plan, Request, draw_plan
@@ -17,7 +18,7 @@ from unisono.engine.net.ust.sender_keys import CIPHERS
 from unisono.engine.net.ust.wire import Header, PacketType
 from unisono.testing.simulator import trace
 from unisono.testing.simulator.html_report import Recorder
-from unisono.testing.simulator.network import Fabric, NetworkOptions, packet_type
+from unisono.testing.simulator.network import NetworkOptions, packet_type
 from unisono.testing.simulator.scheduler import Scheduler
 from unisono.testing.simulator.secure_cluster import RecordingCipher, SecureOptions, SimulatedKeys
 
@@ -28,9 +29,9 @@ QUIET_NETWORK = NetworkOptions(delay_min_ns=50_000, delay_mean_ns=10_000)
 # -- the fabric -----------------------------------------------------------------------------------
 
 
-def fabric(links: int = 2) -> tuple[Fabric, Scheduler, list[tuple[NodeId, int, bytes]]]:
+def fabric(links: int = 2) -> tuple[CampaignFabric, Scheduler, list[tuple[NodeId, int, bytes]]]:
     scheduler = Scheduler()
-    subject = Fabric(scheduler, "test", QUIET_NETWORK, links)
+    subject = CampaignFabric(scheduler, "test", QUIET_NETWORK, links)
     arrived: list[tuple[NodeId, int, bytes]] = []
     for node in (ONE, TWO):
         subject.attach(node, lambda link, packet, source: arrived.append((source, link, packet)))

@@ -1,8 +1,8 @@
 """The base classes of simulated clusters that have several links.
 
-Each link, like an interface in corosync.conf(5), has its own network. `LinkedCluster` adds faults
-on individual links and port-unreachable errors, and `LinkedNode` drives the transport of one node.
-Each transport provides a subclass of both.
+Each link, like an interface in corosync.conf(5), has its own network. `LinkedCluster` adds
+port-unreachable errors, and `LinkedNode` drives the transport of one node. Each transport provides
+a subclass of both.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ from unisono.engine.ring_interface import (
 )
 from unisono.testing.simulator import trace
 from unisono.testing.simulator.cluster import Cluster, calls_bound
-from unisono.testing.simulator.network import Fabric, Inlet, Link, Network, NetworkOptions
+from unisono.testing.simulator.network import Fabric, Inlet, Network, NetworkOptions
 from unisono.testing.simulator.node import INBOX_BYTES_MAX, READ_PER_WAKE_MAX, SimulatedNode, World
 
 PORT: Final = 5405
@@ -142,6 +142,7 @@ class LinkedCluster(Cluster):
     # -- provided by subclasses --------------------------------------------------------------------
 
     node_class: type[LinkedNode]
+    fabric_class = Fabric
     link_options: LinkOptions
     addresses: Addresses
     """Subclasses must set this and `link_options` before calling the base constructor."""
@@ -158,7 +159,7 @@ class LinkedCluster(Cluster):
     def _create_network(self, options: NetworkOptions) -> Network:
         self._unreachable_random = Random(f"{self.seed}/hints")
         link_options = self.link_options
-        self.fabric = Fabric(
+        self.fabric = self.fabric_class(
             self.scheduler,
             self.seed,
             options,
@@ -187,19 +188,6 @@ class LinkedCluster(Cluster):
         host.on_closed_port = self._report_closed_port
         return host
 
-    def _attach(self, *hosts: SimulatedNode) -> None:
-        def deliver(link: int, packet: bytes, source: NodeId) -> None:
-            for host in hosts:
-                if isinstance(host, LinkedNode):
-                    host.arrive_over(link, packet, source)
-
-        self.fabric.attach(hosts[0].node, deliver)
-
-    @property
-    def datagrams_sent(self) -> int:
-        """The number of datagrams that the rings passed to their transports, per destination."""
-        return sum(node.frames_sent for node in self.nodes.values())
-
     def _report_closed_port(self, source: NodeId, node: NodeId, link: int) -> None:
         """Possibly return a port-unreachable error from `node` to `source`."""
         if self._unreachable_random.random() < self.link_options.hints and self.fabric.is_open(
@@ -223,61 +211,6 @@ class LinkedCluster(Cluster):
     def recovery_bound(self, options: NetworkOptions) -> int:
         """Return the ring's recovery time plus the time that the links need to come back."""
         return super().recovery_bound(options) + LINK_RECOVERY_NS
-
-    # -- faults on one link ------------------------------------------------------------------------
-
-    def _plane(self, link: int) -> Network:
-        return self.fabric.planes[link % len(self.fabric.planes)]
-
-    def _ends(self, link: int, source: NodeId, target: NodeId) -> list[Link]:
-        """Return the directions that `source` and `target` select; see `cut_link`."""
-        plane = self._plane(link)
-        if source and target:
-            return [(source, target)]
-        return plane.links_of(source) if source else plane.links_between([])
-
-    def cut_link(self, link: int, source: NodeId, target: NodeId) -> None:
-        """Cut one link in one direction, for one node (`target` 0), or for all (both 0)."""
-        self._fault(f"cut link {link} {source} > {target}")
-        self._plane(link).cut(self._ends(link, source, target))
-
-    def join_link(self, link: int, source: NodeId, target: NodeId) -> None:
-        """Undo one `cut_link` with the same arguments."""
-        self._fault(f"rejoin link {link} {source} > {target}")
-        self._plane(link).join(self._ends(link, source, target))
-
-    def flap_link(self, link: int, period_ns: int) -> None:
-        """Alternately cut and restore one link for all nodes, switching every `period_ns`."""
-        self._fault(f"flap link {link} every {period_ns / MS:g} ms")
-        self._plane(link).flap(self._ends(link, NodeId(0), NodeId(0)), period_ns)
-
-    def unflap_link(self, link: int) -> None:
-        """Stop the flapping of one link."""
-        self._fault(f"unflap link {link}")
-        self._plane(link).unflap(self._ends(link, NodeId(0), NodeId(0)))
-
-    def set_network_of_link(self, link: int, **changes: float) -> None:
-        """Change fields of the `NetworkOptions` of one link."""
-        changes_text = " ".join(f"{name}={value:g}" for name, value in changes.items())
-        self._fault(f"network of link {link} {changes_text}")
-        self._plane(link).change(**changes)
-
-    def narrow(self, link: int, max_payload: int) -> None:
-        """Limit a link's path to UDP payloads of `max_payload` bytes; 0 restores the default."""
-        self._fault(f"link {link} carries {max_payload} bytes")
-        payloads = self.fabric.max_payload
-        payloads[link % len(payloads)] = max_payload or self.link_options.path_bytes
-
-    def limit_path(self, node: NodeId, link: int, max_payload: int) -> None:
-        """Set the MTU of a node's own interface, which its transport is told about."""
-        self._fault(f"interface {link} of {node} takes {max_payload} bytes")
-        self.nodes[node].limit_path(link % self.link_options.links, max_payload)
-
-    def forge_unreachable(self, target: NodeId, reported: NodeId, link: int) -> None:
-        """Send `target` a forged port-unreachable error about node `reported`."""
-        self._fault(f"hint {target} about {reported} link {link}")
-        if reported != target:
-            self.nodes[target].unreachable(reported, link % self.link_options.links)
 
 
 class LinkedNode(SimulatedNode):
@@ -408,11 +341,6 @@ class LinkedNode(SimulatedNode):
     def limit_path(self, link: int, size: int) -> None:
         """Tell the transport that a link's interface accepts UDP payloads of up to `size` bytes."""
         self.submit_to_transport(PathLimit(link, size))
-
-    @property
-    def extra_components(self) -> dict[str, object]:
-        """The transport, for memory measurement."""
-        return {"transport": self.transport}
 
     # -- pauses -----------------------------------------------------------------------------------
 

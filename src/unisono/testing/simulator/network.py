@@ -624,24 +624,9 @@ class Fabric:
         return self.planes[0].options
 
     @property
-    def sent(self) -> int:
-        """The number of packets sent on all links."""
-        return sum(plane.sent for plane in self.planes)
-
-    @property
     def delivered(self) -> int:
         """The number of packets delivered on all links."""
         return sum(plane.delivered for plane in self.planes)
-
-    @property
-    def replays(self) -> int:
-        """The number of replayed packets still in flight."""
-        return sum(plane.replays for plane in self.planes)
-
-    @property
-    def replays_until(self) -> int:
-        """The arrival time of the last replayed packet."""
-        return max(plane.replays_until for plane in self.planes)
 
     @property
     def last_arrival(self) -> int:
@@ -658,18 +643,10 @@ class Fabric:
     def links_between(self, sides: Iterable[Iterable[NodeId]]) -> list[Link]:
         return self.planes[0].links_between(sides)
 
-    def links_of(self, node: NodeId) -> list[Link]:
-        return self.planes[0].links_of(node)
-
     def partition(self, sides: Iterable[Iterable[NodeId]]) -> None:
         links = self.links_between(sides)
         for plane in self.planes:
             plane.cut(links)
-
-    def join(self, links: Iterable[Link]) -> None:
-        links = list(links)
-        for plane in self.planes:
-            plane.join(links)
 
     def cut_one_way(self, source: NodeId, target: NodeId) -> None:
         for plane in self.planes:
@@ -679,39 +656,9 @@ class Fabric:
         for plane in self.planes:
             plane.heal()
 
-    def flap(self, links: Sequence[Link], period_ns: int) -> None:
-        for plane in self.planes:
-            plane.flap(links, period_ns)
-
-    def unflap(self, links: Sequence[Link]) -> None:
-        for plane in self.planes:
-            plane.unflap(links)
-
-    def clog(self, links: Iterable[Link]) -> None:
-        links = list(links)
-        for plane in self.planes:
-            plane.clog(links)
-
-    def unclog(self, links: Iterable[Link]) -> None:
-        links = list(links)
-        for plane in self.planes:
-            plane.unclog(links)
-
-    def add_loss_filter(self, loss_filter: LossFilter) -> None:
-        for plane in self.planes:
-            plane.add_loss_filter(loss_filter)
-
-    def remove_loss_filter(self, loss_filter: LossFilter) -> None:
-        for plane in self.planes:
-            plane.remove_loss_filter(loss_filter)
-
     def change(self, **changes: float) -> None:
         for plane in self.planes:
             plane.change(**changes)
-
-    def change_link(self, link: Link, **changes: float) -> None:
-        for plane in self.planes:
-            plane.change_link(link, **changes)
 
     def clear_faults(self, options: NetworkOptions) -> None:
         self.max_payload[:] = [self.path_bytes] * len(self.planes)

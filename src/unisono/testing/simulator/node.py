@@ -260,11 +260,6 @@ class SimulatedNode:
         """The time until the ring's last join back-off expires."""
         return 0 if self.totem is None else max(0, self.totem.join_backoff_until - self._clock.now)
 
-    @property
-    def extra_components(self) -> dict[str, object]:
-        """Components other than the ring and services whose memory is measured, by name."""
-        return {}
-
     def is_involved_with(self, node: NodeId) -> bool:
         """Return True if the daemon may still act on a ring that `node` created."""
         if self.totem is None:

@@ -16,7 +16,6 @@ from unisono.engine.wire.service import votequorum
 from unisono.engine.wire.service.header import GROUP_SERVICES, GROUP_SYNC, ID
 from unisono.testing.simulator import trace
 from unisono.testing.simulator.scheduler import Scheduler
-from unisono.testing.simulator.stub_services import HELLO
 
 _TOKEN_FACTS: Final = Struct("<13xIII4xIQ12xi")
 """Extracts seq, token_seq, aru, the ring ID and the number of retransmit requests."""
@@ -33,6 +32,8 @@ _new: Final = tuple.__new__
 """Constructs the most frequent facts in half the time of the NamedTuple constructor."""
 _KIND: Final = 3
 """The offset of the message type in the header."""
+HELLO: Final = b"hello"
+"""The group in which stub services, for a test of the ring alone, perform their sync."""
 _HELLO_FACTS: Final = Struct("<IQ4x")
 _SYNC_FACTS: Final = Struct("<16xIQ")
 """Extracts the ring ID, which has the same offset in both messages of the "sync" group."""

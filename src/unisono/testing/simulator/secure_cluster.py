@@ -7,51 +7,38 @@ checkers.
 
 from __future__ import annotations
 
-import gc
-from collections.abc import Callable, Iterable, Sequence
-from copy import deepcopy
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
-from functools import partial
 from random import Random
 from typing import Any, Final
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
-from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 
 from unisono._base.crypto import ClusterKeys, derive
 from unisono._base.ids import Buffer, NodeId
-from unisono.engine.config.settings import RingSettings
-from unisono.engine.core import Services
-from unisono.engine.net.links.events import Paused
 from unisono.engine.net.links.link_config import LinkConfig
 from unisono.engine.net.ust.authkeys import Keyring
 from unisono.engine.net.ust.context import Context
-from unisono.engine.net.ust.events import KeyReceived, KeysChanged, SessionEstablished
+from unisono.engine.net.ust.events import KeyReceived, SessionEstablished
 from unisono.engine.net.ust.machine import SecureTransport
 from unisono.engine.net.ust.noise import StaticKeys
 from unisono.engine.net.ust.sender_keys import CIPHERS, Aead, Cipher
-from unisono.engine.net.ust.wire import PacketType
 from unisono.engine.ring_interface import KeyringView
 from unisono.testing.simulator import trace
-from unisono.testing.simulator.checkers import Checker
 from unisono.testing.simulator.linked_cluster import (
     Addresses,
     LinkedCluster,
     LinkedNode,
     LinkOptions,
 )
-from unisono.testing.simulator.network import NetworkOptions, packet_type
-from unisono.testing.simulator.stub_services import StubServices
+from unisono.testing.simulator.network import packet_type
 
 CLUSTER: Final = "simulated"
 AUTHKEY_BYTES: Final = 256
 SECRET_BYTES: Final = 32
 """The size of entropy requests that become keys. Nonces, IDs and salts are shorter."""
 PROBE_BYTES: Final = 16
-_PACKET_TYPES: Final = {kind.name.lower(): kind for kind in PacketType}
-_SHARED_CIPHERS: Final = (AESGCM, ChaCha20Poly1305)
-"""Stateless cipher types that cannot be deep-copied, and are shared between snapshots instead."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +65,7 @@ class Keys:
 
 
 class SecureNode(LinkedNode):
-    """A simulated node that uses the secure transport, and supports key changes and snapshots."""
+    """A simulated node that uses the secure transport."""
 
     link_options: SecureOptions
     addresses: SimulatedKeys
@@ -86,8 +73,6 @@ class SecureNode(LinkedNode):
     """The keys installed on the node, which a running daemon may not have loaded yet."""
     _context: Context
     _recording: RecordingCipher
-    _snapshot: tuple[SecureTransport, Context] | None
-    """The transport state saved by the last `snapshot`."""
 
     def _extra_handlers(self) -> dict[type, Callable[[Any], None]]:
         return {
@@ -106,7 +91,6 @@ class SecureNode(LinkedNode):
         recording = self._recording = RecordingCipher(
             process, event_trace, lambda: clock.now, random, CIPHERS[self.link_options.cipher]
         )
-        self._snapshot = None
         self._context = Context(
             self.node,
             CLUSTER,
@@ -138,45 +122,6 @@ class SecureNode(LinkedNode):
         kids = frozenset(self.addresses.keys(number).kid for number in numbers)
         event_trace.emit(trace.KeysHeld(self._now, process, kids))
 
-    def set_keys(self, keys: Keys, *, live: bool) -> None:
-        """Install keys for the next start and, with `live`, load them into the running daemon."""
-        self.keys = keys
-        if live and self.transport is not None and not self.paused:
-            ring, held = self._keyring(), self._context.keyring
-            held.active, held.next, held.previous = ring.active, ring.next, ring.previous
-            self._report_keys(self.process)
-            self.submit_to_transport(KeysChanged())
-
-    # -- snapshots --------------------------------------------------------------------------------
-
-    def snapshot(self) -> None:
-        """Save a copy of the transport's state."""
-        if self.transport is not None:
-            self._snapshot = self._copy((self.transport, self._context))
-
-    def roll_back(self, *, noticed: bool) -> None:
-        """Restore the transport's state from the snapshot. The entropy stream is not rewound."""
-        if self.transport is None or self.paused or self._snapshot is None:
-            return
-        self.transport, self._context = self._copy(self._snapshot)
-        self._recording.reset_attribution()
-        self.world.trace.emit(trace.RolledBack(self._now, self.process, noticed))
-        if noticed:
-            self.submit_to_transport(Paused())
-        self._clock_changed()
-
-    def _copy(self, state: Any) -> Any:
-        """Return a deep copy that shares all cipher objects with the original."""
-        memo: dict[int, Any] = {}
-        level: list[object] = [state]
-        seen: set[int] = set()
-        while level:
-            unseen = [item for item in level if id(item) not in seen and not isinstance(item, type)]
-            seen.update(map(id, unseen))
-            memo.update((id(item), item) for item in unseen if isinstance(item, _SHARED_CIPHERS))
-            level = gc.get_referents(*(item for item in unseen if not _is_external(item)))
-        return deepcopy(state, memo)
-
     # -- input -------------------------------------------------------------------------------------
 
     def _begin_read(self) -> None:
@@ -184,10 +129,6 @@ class SecureNode(LinkedNode):
 
     def _seal_of(self, datagram: bytes) -> bytes:
         return self._recording.seal_of(datagram)
-
-
-def _is_external(item: object) -> bool:
-    return isinstance(item, RecordingCipher | partial) or callable(item)
 
 
 class SecureCluster(LinkedCluster):
@@ -203,29 +144,16 @@ class SecureCluster(LinkedCluster):
         node_ids: Sequence[NodeId],
         *,
         seed: str,
-        settings: RingSettings,
-        options: NetworkOptions,
-        checkers: Iterable[Checker],
         secure_options: SecureOptions,
-        create_services: Callable[[NodeId, RingSettings], Services] = StubServices,
+        **options: Any,
     ) -> None:
+        """Create the cluster. The other arguments are those of `Cluster`."""
         self.link_options = secure_options
         self.addresses = SimulatedKeys(seed, node_ids)
-        super().__init__(
-            node_ids,
-            seed=seed,
-            settings=settings,
-            options=options,
-            checkers=checkers,
-            create_services=create_services,
-        )
+        super().__init__(node_ids, seed=seed, **options)
 
     def _packet_type(self, packet: bytes) -> IntEnum | None:
         return packet_type(packet)
-
-    def _find_kind(self, name: str) -> IntEnum | None:
-        """Return the named packet type. All ring datagram types map to GROUP."""
-        return _PACKET_TYPES.get(name, PacketType.GROUP)
 
 
 class SimulatedKeys(Addresses):

@@ -11,7 +11,6 @@ from unisono._base.errors import CsError, WireError
 from unisono._base.ids import Buffer
 
 AUTHENTICATE: Final = -1
-NEW_EVENT_SOCKET: Final = -2
 DISCONNECT: Final = -3
 SOCKET: Final = 0
 SHM: Final = 1

@@ -18,9 +18,9 @@ from unisono.engine.ring_interface import (
     SyncFinished,
 )
 from unisono.engine.wire.announcement import COROSYNC_LEVEL, RING_LEVELS
+from unisono.testing.simulator.packet_observer import HELLO
 
 APPLICATION: Final = b"app"
-HELLO: Final = b"hello"
 _HELLO_LAYOUT: Final = Struct("<IQI")
 assert _HELLO_LAYOUT.size == 16
 
