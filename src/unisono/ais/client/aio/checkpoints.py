@@ -6,20 +6,17 @@ from collections.abc import AsyncIterator, Sequence
 from typing import TypeVar
 
 from unisono._base.errors import CsError
-from unisono.ais.client.aio.link import Link, Notices
+from unisono.ais.client.aio.link import Notices
 from unisono.ais.client.aio.named_object import NamedObject
 from unisono.ais.client.core import Refusal
 from unisono.ais.client.values import Name, encoded, time_after
 from unisono.ais.wire.ckpt import (
     WHOLE_CHECKPOINT,
-    CheckpointAttributes,
-    CheckpointFlag,
     CheckpointStatus,
     CreateSection,
     DeleteSection,
     GetCheckpointStatus,
     Iterate,
-    OpenCheckpoint,
     Overwrite,
     Part,
     Range,
@@ -29,7 +26,6 @@ from unisono.ais.wire.ckpt import (
     TrackSections,
     Write,
 )
-from unisono.ais.wire.objects import Entry
 
 D = TypeVar("D")
 
@@ -47,19 +43,6 @@ class Checkpoint(NamedObject):
         ...     await sessions.get("anna")
         b'logged in'
     """
-
-    def __init__(
-        self,
-        link: Link,
-        name: bytes,
-        create: CheckpointAttributes | None,
-        writes: bool,
-        policy: tuple[Entry, ...],
-        expect: tuple[Entry, ...],
-    ) -> None:
-        flags = CheckpointFlag.READ | (CheckpointFlag.WRITE if writes else 0)
-        flags |= CheckpointFlag.CREATE if create else 0
-        super().__init__(link, name, OpenCheckpoint(name, flags, create, policy, expect))
 
     # -- mapping interface -------------------------------------------------------------------------
 

@@ -14,9 +14,9 @@ from unisono.ais.wire.objects import Close
 class NamedObject:
     """A named AIS object that is open inside an `async with` block."""
 
-    def __init__(self, link: Link, name: bytes, request: Any) -> None:
+    def __init__(self, link: Link, request: Any) -> None:
         self._link = link
-        self._name = name
+        self._name: bytes = request.name
         self._request = request
         self._handle = 0
         self._incarnation = b""

@@ -19,9 +19,6 @@ from unisono.ais.wire.msg import (
     GroupPolicy,
     GroupTrack,
     InsertQueue,
-    OpenQueue,
-    QueueAttributes,
-    QueueFlag,
     QueueStatus,
     Received,
     RemoveQueue,
@@ -95,17 +92,6 @@ class Queue(NamedObject):
         >>> message.data
         b'urgent'
     """
-
-    def __init__(
-        self,
-        link: Link,
-        name: bytes,
-        create: QueueAttributes | None,
-        policy: tuple[Entry, ...],
-        expect: tuple[Entry, ...],
-    ) -> None:
-        flags = QueueFlag.RECEIVE_CALLBACK | (QueueFlag.CREATE if create else 0)
-        super().__init__(link, name, OpenQueue(name, flags, create, policy, expect))
 
     async def open(self) -> None:
         """Open the queue for receiving, creating it if requested.

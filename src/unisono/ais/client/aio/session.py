@@ -15,7 +15,7 @@ from unisono.ais.client.aio.locks import Lock, Resource
 from unisono.ais.client.aio.queues import Group, Queue
 from unisono.ais.client.handle_table import CLUSTER
 from unisono.ais.client.values import QUEUE, Name, encoded, nanoseconds, table
-from unisono.ais.wire.ckpt import CheckpointAttributes
+from unisono.ais.wire.ckpt import CheckpointAttributes, CheckpointFlag, OpenCheckpoint
 from unisono.ais.wire.clm import (
     LOCAL_NODE,
     ClusterNode,
@@ -25,7 +25,17 @@ from unisono.ais.wire.clm import (
     Track,
     TrackCluster,
 )
-from unisono.ais.wire.msg import NO_REPLY, PRIORITIES, QueueAttributes, Replied, Send
+from unisono.ais.wire.evt import OpenChannel
+from unisono.ais.wire.lck import OpenResource
+from unisono.ais.wire.msg import (
+    NO_REPLY,
+    PRIORITIES,
+    OpenQueue,
+    QueueAttributes,
+    QueueFlag,
+    Replied,
+    Send,
+)
 from unisono.ais.wire.objects import Entry, Kind, SetPolicy, Unlink
 from unisono.engine.client.instance import find_instance
 
@@ -170,7 +180,10 @@ class Session:
         Returns:
             The unopened checkpoint.
         """
-        return Checkpoint(self._link, encoded(name), create, writes, tuple(policy), tuple(expect))
+        flags = CheckpointFlag.READ | (CheckpointFlag.WRITE if writes else 0)
+        flags |= CheckpointFlag.CREATE if create else 0
+        request = OpenCheckpoint(encoded(name), flags, create, tuple(policy), tuple(expect))
+        return Checkpoint(self._link, request)
 
     def channel(
         self,
@@ -196,7 +209,7 @@ class Session:
             The unopened channel.
         """
         flags = publishes | subscribes << 1 | create << 2
-        return Channel(self._link, encoded(name), flags, tuple(policy), tuple(expect))
+        return Channel(self._link, OpenChannel(encoded(name), flags, tuple(policy), tuple(expect)))
 
     def queue(
         self,
@@ -218,7 +231,9 @@ class Session:
         Returns:
             The unopened queue.
         """
-        return Queue(self._link, encoded(name), create, tuple(policy), tuple(expect))
+        flags = QueueFlag.RECEIVE_CALLBACK | (QueueFlag.CREATE if create else 0)
+        request = OpenQueue(encoded(name), flags, create, tuple(policy), tuple(expect))
+        return Queue(self._link, request)
 
     def group(self, name: Name, *, expect: Sequence[Entry] = ()) -> Group:
         """Create a reference to a queue group, which need not exist yet.
@@ -254,7 +269,8 @@ class Session:
         Returns:
             The unopened resource.
         """
-        return Resource(self._link, encoded(name), create, tuple(policy), tuple(expect))
+        request = OpenResource(encoded(name), create, tuple(policy), tuple(expect))
+        return Resource(self._link, request)
 
     def lock(
         self,

@@ -8,19 +8,16 @@ from typing import TypeVar
 
 from unisono._base.errors import CsError
 from unisono.ais.client.core import Refusal
-from unisono.ais.client.sync.link import Link, Notices
+from unisono.ais.client.sync.link import Notices
 from unisono.ais.client.sync.named_object import NamedObject
 from unisono.ais.client.values import Name, encoded, time_after
 from unisono.ais.wire.ckpt import (
     WHOLE_CHECKPOINT,
-    CheckpointAttributes,
-    CheckpointFlag,
     CheckpointStatus,
     CreateSection,
     DeleteSection,
     GetCheckpointStatus,
     Iterate,
-    OpenCheckpoint,
     Overwrite,
     Part,
     Range,
@@ -30,7 +27,6 @@ from unisono.ais.wire.ckpt import (
     TrackSections,
     Write,
 )
-from unisono.ais.wire.objects import Entry
 
 D = TypeVar("D")
 
@@ -48,19 +44,6 @@ class Checkpoint(NamedObject):
         ...     sessions.get("anna")
         b'logged in'
     """
-
-    def __init__(
-        self,
-        link: Link,
-        name: bytes,
-        create: CheckpointAttributes | None,
-        writes: bool,
-        policy: tuple[Entry, ...],
-        expect: tuple[Entry, ...],
-    ) -> None:
-        flags = CheckpointFlag.READ | (CheckpointFlag.WRITE if writes else 0)
-        flags |= CheckpointFlag.CREATE if create else 0
-        super().__init__(link, name, OpenCheckpoint(name, flags, create, policy, expect))
 
     # -- mapping interface -------------------------------------------------------------------------
 

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from unisono.ais.client.sync.link import Link, Notices
+from unisono.ais.client.sync.link import Notices
 from unisono.ais.client.sync.named_object import NamedObject
 from unisono.ais.client.values import Name, encoded, nanoseconds
 from unisono.ais.limits import AIS_DELIVERY_QUEUE_EVENTS_MAX
@@ -17,7 +17,6 @@ from unisono.ais.wire.evt import (
     Event,
     Filter,
     FilterKind,
-    OpenChannel,
     Publish,
     Subscribe,
     Unsubscribe,
@@ -61,16 +60,8 @@ class Channel(NamedObject):
         b'version 2'
     """
 
-    def __init__(
-        self,
-        link: Link,
-        name: bytes,
-        flags: int,
-        policy: tuple[Entry, ...],
-        expect: tuple[Entry, ...],
-    ) -> None:
-        super().__init__(link, name, OpenChannel(name, flags, policy, expect))
-        self._subscriptions = 0
+    _subscriptions = 0
+    """The number of the latest subscription."""
 
     def publish(
         self,

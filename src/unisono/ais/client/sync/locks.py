@@ -18,7 +18,6 @@ from unisono.ais.client.sync.named_object import NamedObject
 from unisono.ais.client.values import nanoseconds
 from unisono.ais.wire import lck as wire
 from unisono.ais.wire.lck import LockFlag, LockMode, LockStatus, LockWanted
-from unisono.ais.wire.objects import Entry
 
 
 class Resource(NamedObject):
@@ -31,16 +30,6 @@ class Resource(NamedObject):
         ...     lock.is_held
         True
     """
-
-    def __init__(
-        self,
-        link: Link,
-        name: bytes,
-        create: bool,
-        policy: tuple[Entry, ...],
-        expect: tuple[Entry, ...],
-    ) -> None:
-        super().__init__(link, name, wire.OpenResource(name, create, policy, expect))
 
     def lock(
         self,
