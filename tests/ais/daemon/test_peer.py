@@ -9,7 +9,8 @@ import sys
 import pytest
 
 from tests.support.descriptors import descriptors_left
-from unisono.ais.daemon.admission import Peer, describe_peer, is_running, maps_all_uids
+from unisono.ais.daemon.admission import describe_peer, is_running, maps_all_uids
+from unisono.ais.wire.objects import CredentialFlag, Principal
 
 CLIENT = """
 import os, socket, sys
@@ -24,12 +25,12 @@ with socket.socket(socket.AF_UNIX) as stream:
 def test_describes_the_current_process() -> None:
     one, other = socket.socketpair()
     with one, other:
-        first, second = describe_peer(one), describe_peer(other)
+        first, second = describe_peer(one, 1), describe_peer(other, 1)
     assert first == second
     assert (first.pid, first.uid, first.gid) == (os.getpid(), os.geteuid(), os.getegid())
     assert set(first.groups) == set(os.getgroups())
     assert first.process
-    assert not first.in_other_user_namespace
+    assert not first.flags & CredentialFlag.FOREIGN_NAMESPACE
     assert isinstance(maps_all_uids(), bool)
 
 
@@ -43,7 +44,7 @@ def test_no_descriptor_leaks_on_emfile(
     with one, other:
         monkeypatch.setattr(os, "eventfd", refuse)
         before = os.listdir("/proc/self/fd")
-        assert describe_peer(one).process
+        assert describe_peer(one, 1).process
         assert os.listdir("/proc/self/fd") == before
 
 
@@ -60,19 +61,20 @@ def test_reports_credentials_and_groups_of_another_user() -> None:
             with subprocess.Popen([*argv, "99", groups]) as client:
                 stream, _ = listener.accept()
                 with stream:
-                    found.append(describe_peer(stream))
+                    found.append(describe_peer(stream, 1))
                     assert found[-1].pid == client.pid
     first, second = found
-    assert first[1:5] == (1234, 99, (5, 7), False)
-    assert second[1:5] == (1234, 99, (), True)
-    assert isinstance(first, Peer)
+    assert (first.uid, first.gid, first.groups, first.flags) == (1234, 99, (5, 7), 0)
+    assert (second.uid, second.gid, second.groups) == (1234, 99, ())
+    assert second.flags == CredentialFlag.GROUPS_TRUNCATED
+    assert isinstance(first, Principal)
     assert first.process != second.process
 
 
 def test_process_is_not_taken_for_dead_for_lack_of_descriptors() -> None:
     ours, theirs = socket.socketpair()
     with ours, theirs:
-        peer = describe_peer(ours)
+        peer = describe_peer(ours, 1)
     assert not is_running(peer.pid, peer.process + 1)
     with descriptors_left(0):
         assert is_running(peer.pid, peer.process)

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from struct import Struct, iter_unpack
-from typing import Final, NamedTuple
+from typing import Final
 
 from unisono._base.errors import CsError
 from unisono._base.limits import AIS_GROUPS_MAX, CLIENT_DESCRIPTORS_MAX, DESCRIPTORS_RESERVED
@@ -44,23 +44,6 @@ SO_PEERPIDFD: Final = 77
 _GROUP: Final = Struct("=I")
 _LABEL_BYTES_MAX: Final = 255
 _ALL_USERS: Final = ["0", "0", "4294967295"]
-
-
-class Peer(NamedTuple):
-    """A peer's identity when it connected. Fields that the kernel lacks are zero or empty."""
-
-    pid: int
-    """The process id, or 0 if the peer is in another pid namespace."""
-    uid: int
-    """The effective user id."""
-    gid: int
-    groups: tuple[int, ...] = ()
-    has_more_groups: bool = False
-    process: int = 0
-    """A number that distinguishes the process from a later one that reuses its pid."""
-    label: bytes = b""
-    in_other_user_namespace: bool = False
-    """Whether the peer is in another user namespace."""
 
 
 class Admission:
@@ -143,7 +126,7 @@ class Admission:
         # build up a debt that keeps the user's other clients from ever being served.
         self._time.bill(None if self._time.must_wait(peer.uid) else peer.uid)
         with PeerGuard(peer, stream.close):  # so that billing stops after an exception too
-            self.receive(stream, self._describe(describe_peer(stream)))
+            self.receive(stream, describe_peer(stream, self._node))
         self._time.bill(None)
 
     def guard(self, stream: socket.socket, principal: Principal) -> PeerGuard:
@@ -193,39 +176,32 @@ class Admission:
             else f"too many connections: {total} (maximum {self._capacity})"
         )
 
-    def _describe(self, peer: Peer) -> Principal:
-        flags = 0
-        if peer.uid == NOBODY:
-            flags |= CredentialFlag.UNMAPPED
-        if peer.has_more_groups:
-            flags |= CredentialFlag.GROUPS_TRUNCATED
-        if peer.in_other_user_namespace:
-            flags |= CredentialFlag.FOREIGN_NAMESPACE
-        return Principal(
-            self._node,
-            peer.uid,
-            peer.gid,
-            groups=peer.groups,
-            pid=peer.pid,
-            process=peer.process,
-            flags=flags,
-            label=peer.label,
-        )
 
+def describe_peer(stream: socket.socket, node: int) -> Principal:
+    """Return the identity that a process of `node` had when it connected.
 
-def describe_peer(stream: socket.socket) -> Peer:
-    """Return the identity of the connected process."""
-    credentials = peer_credentials(stream)
-    groups, has_more = _groups(stream)
-    return Peer(
-        credentials.pid,
-        credentials.uid,
-        credentials.gid,
-        groups,
-        has_more,
-        _process(stream, credentials.pid),
-        _label(stream),
-        _in_other_user_namespace(credentials.pid),
+    Fields that the kernel lacks are zero or empty. So is the pid of a process in another pid
+    namespace.
+    """
+    peer = peer_credentials(stream)
+    groups, has_more_groups = _groups(stream)
+    process, label = _process(stream, peer.pid), _label(stream)
+    flags = 0
+    if peer.uid == NOBODY:
+        flags |= CredentialFlag.UNMAPPED
+    if has_more_groups:
+        flags |= CredentialFlag.GROUPS_TRUNCATED
+    if _in_other_user_namespace(peer.pid):
+        flags |= CredentialFlag.FOREIGN_NAMESPACE
+    return Principal(
+        node,
+        peer.uid,
+        peer.gid,
+        groups=groups,
+        pid=peer.pid,
+        process=process,
+        flags=flags,
+        label=label,
     )
 
 
@@ -255,32 +231,24 @@ def _groups(stream: socket.socket) -> tuple[tuple[int, ...], bool]:
 def _process(stream: socket.socket, pid: int) -> int:
     """Return an id that survives pid reuse: the pidfd's inode, or else the process start time."""
     with suppress(OSError):
-        descriptor = stream.getsockopt(socket.SOL_SOCKET, SO_PEERPIDFD)
-        try:
-            status = os.fstat(descriptor)
-            if status.st_dev != _anonymous_device():  # before Linux 6.9, all pidfds share one inode
-                return status.st_ino
-        finally:
-            os.close(descriptor)
+        status = _stat_and_close(stream.getsockopt(socket.SOL_SOCKET, SO_PEERPIDFD))
+        # Before Linux 6.9, all pidfds share one anonymous inode with the eventfds.
+        if status.st_dev != _stat_and_close(os.eventfd(0)).st_dev:
+            return status.st_ino
     return start_ticks(pid) if pid else 0
 
 
 def _pidfd_inode(pid: int) -> int | None:
     with suppress_unless_exhausted():
-        descriptor = pidfd_open(pid)
-        try:
-            return os.fstat(descriptor).st_ino
-        finally:
-            os.close(descriptor)
+        return _stat_and_close(pidfd_open(pid)).st_ino
     return None
 
 
-def _anonymous_device() -> int:
-    event = os.eventfd(0)
+def _stat_and_close(descriptor: int) -> os.stat_result:
     try:
-        return os.fstat(event).st_dev
+        return os.fstat(descriptor)
     finally:
-        os.close(event)
+        os.close(descriptor)
 
 
 def _label(stream: socket.socket) -> bytes:

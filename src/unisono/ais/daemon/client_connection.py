@@ -358,8 +358,7 @@ class ClientConnection:
     def _send(self, data: bytes) -> None:
         if not self.is_open:
             return
-        self._output.append(data)
-        self._count(len(data))
+        self._enqueue(data)
         self._flush_soon()
         if self.is_slow:
             self._was_slow = True
@@ -368,6 +367,10 @@ class ClientConnection:
                 self._close(
                     f"too much unread output: {self.unread_bytes} bytes ({total} for its user)"
                 )
+
+    def _enqueue(self, data: bytes) -> None:
+        self._output.append(data)
+        self._count(len(data))
 
     def _count(self, size: int) -> None:
         self.unread_bytes += size
@@ -406,13 +409,9 @@ class ClientConnection:
     def _fill(self) -> bool:
         """Move queued notifications to the output buffer, and return True if it is not empty."""
         while self._merged and not self.is_slow:
-            frame = encode_frame(FrameKind.NOTICE, self._merged.take())
-            self._output.append(frame)
-            self._count(len(frame))
+            self._enqueue(encode_frame(FrameKind.NOTICE, self._merged.take()))
         while self.unread_bytes < EVENT_BYTES and (event := self._events.take()) is not None:
-            frame = encode_frame(FrameKind.NOTICE, event)
-            self._output.append(frame)
-            self._count(len(frame))
+            self._enqueue(encode_frame(FrameKind.NOTICE, event))
         return bool(self._output)
 
     def _write(self) -> None:
@@ -428,9 +427,7 @@ class ClientConnection:
     def end(self, code: CsError, reason: str) -> None:
         """Send GOODBYE if that is possible without blocking, and close the connection."""
         if self.is_open:
-            goodbye = encode_frame(FrameKind.GOODBYE, Goodbye(code, reason.encode()))
-            self._output.append(goodbye)
-            self._count(len(goodbye))
+            self._enqueue(encode_frame(FrameKind.GOODBYE, Goodbye(code, reason.encode())))
             with suppress(OSError):
                 while self._output:
                     self._write()

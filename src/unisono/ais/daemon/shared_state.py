@@ -711,10 +711,7 @@ class SharedState:
             if connection.node == self.node
         ]
         if incarnations and max(incarnations) > self.incarnation:
-            for connection in tuple(self._accounts):
-                self._deliver(
-                    Notification(connection, Closed(0, b"the clock was set back; reconnect"))
-                )
+            self._notify_clients(Closed(0, b"the clock was set back; reconnect"))
             self.incarnation = max(incarnations) + 1
 
     def _is_leader(self) -> bool:

@@ -32,9 +32,8 @@ from unisono.ais.wire.msg import Send
 __all__ = ["VERSION", "SaAisErrorT", "message", "usage"]
 SaAisErrorT = CsError
 """The standard's error codes, which have the same values as Corosync's."""
-_MODULES: Final = (calls, locks, messages)
+_MODULES: Final = (calls, locks, messages, timers)
 """The modules whose import registers their functions in `CALLS`."""
-_CALLS: Final = {**CALLS, **timers.CALLS}
 
 
 def message(
@@ -64,7 +63,7 @@ def __getattr__(name: str) -> Any:
     """Return a standard constant or function, creating the function on first use."""
     if name in CONSTANTS:
         return CONSTANTS[name]
-    function = _CALLS.get(name) or _build_function(name)
+    function = CALLS.get(name) or _build_function(name)
     if function is None:
         raise AttributeError(f"module 'unisono.ais.sa' has no function or constant {name!r}")
     function.__name__, function.__doc__ = name, usage(name)
@@ -74,7 +73,7 @@ def __getattr__(name: str) -> Any:
 
 def __dir__() -> list[str]:
     asynchronous = [f"{name}Async" for name, spec in FUNCTIONS.items() if spec.callback]
-    return sorted({*__all__, *CONSTANTS, *_CALLS, *FUNCTIONS, *asynchronous})
+    return sorted({*__all__, *CONSTANTS, *CALLS, *FUNCTIONS, *asynchronous})
 
 
 def usage(name: str) -> str:
@@ -91,11 +90,11 @@ def usage(name: str) -> str:
         'saCkptFinalize(handle) -> error'
     """
     spec = FUNCTIONS.get(name) or FUNCTIONS.get(name.removesuffix("Async"))
-    if name in _CALLS or spec is None:
-        parameters = list(signature(_CALLS[name]).parameters)
+    if name in CALLS or spec is None:
+        parameters = list(signature(CALLS[name]).parameters)
         if not name.endswith("Initialize"):
             parameters[0] = "handle"
-        output_names = getattr(_CALLS[name], "output_names", "handle version")
+        output_names = getattr(CALLS[name], "output_names", "handle version")
     else:
         parameters = list(signature(spec.request).parameters)[spec.takes_object :]
         output_names = spec.output_names

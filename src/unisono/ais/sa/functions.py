@@ -20,9 +20,9 @@ def _code_of(error: Exception) -> CsError:
 
 
 def standard_function(
-    name: str, output_names: str = ""
+    name: str, output_names: str = "", errors: tuple[type[Exception], ...] = _ERRORS
 ) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """Register a function under `name`, converting its exceptions to error codes.
+    """Register a function under `name`, converting the `errors` that it raises to error codes.
 
     `output_names` lists its output parameters, separated by spaces.
     """
@@ -33,7 +33,7 @@ def standard_function(
         def wrapper(*arguments: Any, **kwargs: Any) -> Any:
             try:
                 result = function(*arguments, **kwargs)
-            except _ERRORS as error:
+            except errors as error:
                 code = _code_of(error)
                 return (code, *[None] * output_count) if output_count else code
             if not output_count:

@@ -120,7 +120,7 @@ class Service(Handle):
 
     def disown(self) -> None:
         """Release the descriptors in a forked child, in which no thread can own the old lock."""
-        forget_all()
+        _handles.clear()  # a child has none of its parent's handles, and must not close them
         self.mutex = threading.RLock()
         if not self._poll.closed:
             self._close_descriptors()
@@ -434,8 +434,3 @@ def find_all(kind: type[_H]) -> list[_H]:
     """Return all valid handles of type `kind`."""
     forks.check()
     return [each for each in list(_handles.values()) if type(each) is kind]
-
-
-def forget_all() -> None:
-    """Invalidate every handle without closing anything. A forked child has none of its parent's."""
-    _handles.clear()

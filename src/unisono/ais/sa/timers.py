@@ -17,6 +17,7 @@ from unisono._base.errors import ClusterError, CsError
 from unisono._base.ids import SECOND
 from unisono._os import forks
 from unisono._os.wall_clock import wall_time
+from unisono.ais.sa.functions import CALLS, standard_function
 from unisono.ais.sa.service import (
     DISPATCH_ALL,
     DISPATCH_BLOCKING,
@@ -31,7 +32,6 @@ ABSOLUTE, DURATION = 1, 2
 CLOCK_TICK: Final = 1_000
 WALL_CLOCK_POLL_SECONDS: Final = 1.0
 """How often to check for wall clock changes while an absolute timer is running."""
-CALLS: Final[dict[str, Callable[..., Any]]] = {}
 _handle_numbers: Final = count(1)
 _services: Final[dict[int, "TimerService"]] = {}
 
@@ -121,29 +121,16 @@ def _function(
     name: str, output_names: str = ""
 ) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
     """Register a function under `name`, resolving its handle and returning errors as codes."""
-    output_count = len(output_names.split())
 
     def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
+        @standard_function(name, output_names, errors=(ClusterError,))
         @wraps(function)
         def wrapper(handle: int, *arguments: Any) -> Any:
             forks.check()
-            service = _services.get(handle)
-            if service is None:
-                return (
-                    (CsError.BAD_HANDLE, *[None] * output_count)
-                    if output_count
-                    else CsError.BAD_HANDLE
-                )
-            try:
-                result = function(service, *arguments)
-            except ClusterError as error:
-                return (error.code, *[None] * output_count) if output_count else error.code
-            if not output_count:
-                return CsError.OK
-            return (CsError.OK, *(result if output_count > 1 else (result,)))
+            if (service := _services.get(handle)) is None:
+                raise ClusterError(CsError.BAD_HANDLE)
+            return function(service, *arguments)
 
-        wrapper.output_names = output_names  # type: ignore[attr-defined]  # read by usage()
-        CALLS[name] = wrapper
         return wrapper
 
     return decorate

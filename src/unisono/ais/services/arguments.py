@@ -36,6 +36,26 @@ def check_name(name: bytes) -> None:
         )
 
 
+def check_timeout(timeout: int) -> None:
+    """Raise TIMEOUT for a request that has been given no time."""
+    if timeout <= 0:
+        raise RequestError(CsError.TIMEOUT)
+
+
+def check_duration(duration: int) -> None:
+    """Raise INVALID_PARAM if a retention time is negative."""
+    if duration < 0:
+        raise RequestError(CsError.INVALID_PARAM, f"duration must not be negative, got {duration}")
+
+
+def _check_create_flag(flag: int, attributes: object) -> None:
+    if bool(flag) != (attributes is not None):
+        raise RequestError(
+            CsError.INVALID_PARAM,
+            "attributes must be given if and only if the CREATE flag is set",
+        )
+
+
 def check_open_checkpoint(flags: int, attributes: CheckpointAttributes | None) -> None:
     """Check the flags and creation attributes with which a checkpoint is opened."""
     if not flags or flags & ~7:
@@ -43,11 +63,7 @@ def check_open_checkpoint(flags: int, attributes: CheckpointAttributes | None) -
             CsError.BAD_FLAGS,
             f"invalid open flags {flags:#x}: expected a combination of READ, WRITE and CREATE",
         )
-    if bool(flags & CheckpointFlag.CREATE) != (attributes is not None):
-        raise RequestError(
-            CsError.INVALID_PARAM,
-            "attributes must be given if and only if the CREATE flag is set",
-        )
+    _check_create_flag(flags & CheckpointFlag.CREATE, attributes)
     if attributes is not None:
         _check_checkpoint_attributes(attributes)
 
@@ -109,11 +125,7 @@ def check_open_queue(flags: int, attributes: QueueAttributes | None) -> None:
             f"invalid open flags {flags:#x}: expected a combination of CREATE, "
             "RECEIVE_CALLBACK and EMPTY",
         )
-    if bool(flags & QueueFlag.CREATE) != (attributes is not None):
-        raise RequestError(
-            CsError.INVALID_PARAM,
-            "attributes must be given if and only if the CREATE flag is set",
-        )
+    _check_create_flag(flags & QueueFlag.CREATE, attributes)
     if attributes is not None:
         _check_queue_attributes(attributes)
 

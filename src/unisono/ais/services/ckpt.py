@@ -17,8 +17,8 @@ from unisono.ais.limits import (
     AIS_SECTION_OVERHEAD_BYTES,
     AIS_SECTIONS_MAX,
 )
-from unisono.ais.services.arguments import check_open_checkpoint
-from unisono.ais.services.collection import Collection, Handle, Handlers, Object, SeriesHandlers
+from unisono.ais.services.arguments import check_duration, check_open_checkpoint, check_timeout
+from unisono.ais.services.collection import Collection, Handlers, Object, SeriesHandlers
 from unisono.ais.services.context import Context, RequestError, Shares
 from unisono.ais.services.policy import is_same
 from unisono.ais.wire import ckpt as wire
@@ -127,8 +127,7 @@ class Checkpoints(Collection[Checkpoint]):
         """Open or create a checkpoint. Any attributes must match those of an existing one."""
         name, flags, attributes, policy, _, timeout, _ = request
         check_open_checkpoint(flags, attributes)
-        if timeout <= 0:
-            raise RequestError(CsError.TIMEOUT)
+        check_timeout(timeout)
         rights = Right.OPEN | (flags & 3) << 1  # maps the READ and WRITE flags to their rights
         checkpoint = self.find_to_open(connection, request, rights, creates=attributes is not None)
         if checkpoint is not None:
@@ -154,17 +153,14 @@ class Checkpoints(Collection[Checkpoint]):
 
     def set_retention(self, connection: ConnectionId, request: wire.SetRetention) -> Done:
         """Set the retention time. Callers other than the owner need MANAGE."""
-        checkpoint, _ = self._resolve_writable(connection, request.handle)
+        checkpoint = self._resolve_writable(connection, request.handle)
         if not is_same(self.principal_of(connection), checkpoint.owner):
             self.check(connection, checkpoint, Right.MANAGE)
         if checkpoint.is_unlinked:
             raise RequestError(
                 CsError.BAD_OPERATION, "cannot set the retention time of an unlinked checkpoint"
             )
-        if request.duration < 0:
-            raise RequestError(
-                CsError.INVALID_PARAM, f"duration must not be negative, got {request.duration}"
-            )
+        check_duration(request.duration)
         self.context.begin_mutation()
         checkpoint.retention = request.duration
         return DONE
@@ -234,7 +230,7 @@ class Checkpoints(Collection[Checkpoint]):
 
     def set_active(self, connection: ConnectionId, request: wire.SetActiveReplica) -> Done:
         """Make the caller's node the active replica."""
-        checkpoint, _ = self._resolve_writable(connection, request.handle)
+        checkpoint = self._resolve_writable(connection, request.handle)
         if not checkpoint.is_collocated:
             raise RequestError(
                 CsError.BAD_OPERATION,
@@ -247,26 +243,25 @@ class Checkpoints(Collection[Checkpoint]):
     def status(
         self, connection: ConnectionId, request: wire.GetCheckpointStatus
     ) -> wire.CheckpointStatus:
-        checkpoint, _ = self._resolve(connection, request.handle, 0)
+        checkpoint = self._resolve(connection, request.handle, 0)
         attributes = checkpoint.attributes._replace(retention=checkpoint.retention)
         return wire.CheckpointStatus(attributes, len(checkpoint.sections), checkpoint.memory_used)
 
     def synchronize(self, connection: ConnectionId, request: wire.Synchronize) -> Done:
         """Succeed without further work: total order implies that earlier writes are applied."""
-        checkpoint, _ = self._resolve(connection, request.handle, CheckpointFlag.WRITE)
+        checkpoint = self._resolve(connection, request.handle, CheckpointFlag.WRITE)
         if checkpoint.attributes.update & CreationFlag.ALL_REPLICAS:
             raise RequestError(
                 CsError.BAD_OPERATION,
                 "cannot synchronize a checkpoint whose writes are already synchronous",
             )
-        if request.timeout <= 0:
-            raise RequestError(CsError.TIMEOUT)
+        check_timeout(request.timeout)
         self.context.begin_mutation()
         return DONE
 
     def track(self, connection: ConnectionId, request: wire.TrackSections) -> Done:
         """Enable or disable change notifications for a handle."""
-        checkpoint, _ = self._resolve(connection, request.handle, CheckpointFlag.READ)
+        checkpoint = self._resolve(connection, request.handle, CheckpointFlag.READ)
         self.context.begin_mutation()
         checkpoint.trackers.pop(request.handle, None)
         if request.wanted:
@@ -283,7 +278,7 @@ class Checkpoints(Collection[Checkpoint]):
 
     def create(self, connection: ConnectionId, request: wire.CreateSection) -> wire.SectionName:
         """Create a section, generating a name if none is given."""
-        checkpoint, _ = self._resolve(connection, request.handle, CheckpointFlag.WRITE)
+        checkpoint = self._resolve(connection, request.handle, CheckpointFlag.WRITE)
         _, name, expires, data = request
         attributes = checkpoint.attributes
         if len(name) > attributes.section_name_bytes_max:
@@ -331,7 +326,7 @@ class Checkpoints(Collection[Checkpoint]):
 
     def write(self, connection: ConnectionId, request: wire.Write) -> Done:
         """Write all parts in order, or none if any part is invalid."""
-        checkpoint, _ = self._resolve(connection, request.handle, CheckpointFlag.WRITE)
+        checkpoint = self._resolve(connection, request.handle, CheckpointFlag.WRITE)
         if not 0 < len(request.parts) <= AIS_PARTS_MAX:
             raise RequestError(
                 CsError.INVALID_PARAM,
@@ -340,9 +335,7 @@ class Checkpoints(Collection[Checkpoint]):
             )
         sizes: dict[bytes, int] = {}
         for index, (name, offset, data) in enumerate(request.parts):
-            section = checkpoint.sections.get(name)
-            if section is None:
-                raise RequestError(CsError.NOT_EXIST, "section does not exist", index)
+            section = checkpoint.sections.get(name) or self._section(checkpoint, name, index)
             end = offset + len(data)
             if not data or offset < 0 or end > checkpoint.attributes.section_bytes_max:
                 could_fit = offset >= 0 and 0 < len(data) <= checkpoint.attributes.section_bytes_max
@@ -375,7 +368,7 @@ class Checkpoints(Collection[Checkpoint]):
         return Done(len(request.parts))
 
     def overwrite(self, connection: ConnectionId, request: wire.Overwrite) -> Done:
-        checkpoint, _ = self._resolve(connection, request.handle, CheckpointFlag.WRITE)
+        checkpoint = self._resolve(connection, request.handle, CheckpointFlag.WRITE)
         self._overwrite(checkpoint, self._guest(connection, checkpoint), *request)
         return DONE
 
@@ -383,7 +376,7 @@ class Checkpoints(Collection[Checkpoint]):
         self, connection: ConnectionId, first: wire.Overwrite, later: Sequence[tuple[bytes, bytes]]
     ) -> list[Response]:
         """Overwrite a series of sections, stopping before the first request that fails."""
-        checkpoint, _ = self._resolve(connection, first.handle, CheckpointFlag.WRITE)
+        checkpoint = self._resolve(connection, first.handle, CheckpointFlag.WRITE)
         guest = self._guest(connection, checkpoint)
         responses: list[Response] = []
         with suppress(RequestError):
@@ -406,7 +399,7 @@ class Checkpoints(Collection[Checkpoint]):
             self._notify_trackers(checkpoint, name, exclude=handle)
 
     def read(self, connection: ConnectionId, request: wire.Read) -> wire.ReadData:
-        checkpoint, _ = self._resolve(connection, request.handle, CheckpointFlag.READ)
+        checkpoint = self._resolve(connection, request.handle, CheckpointFlag.READ)
         if len(request.ranges) > AIS_PARTS_MAX:
             raise RequestError(
                 CsError.INVALID_PARAM,
@@ -414,9 +407,7 @@ class Checkpoints(Collection[Checkpoint]):
             )
         responses, total = [], 0
         for index, (name, offset, size) in enumerate(request.ranges):
-            section = checkpoint.sections.get(name)
-            if section is None:
-                raise RequestError(CsError.NOT_EXIST, "section does not exist", index)
+            section = checkpoint.sections.get(name) or self._section(checkpoint, name, index)
             if not 0 <= offset <= len(section.data) or size < 0:
                 raise RequestError(
                     CsError.INVALID_PARAM,
@@ -438,7 +429,7 @@ class Checkpoints(Collection[Checkpoint]):
 
     def iterate(self, connection: ConnectionId, request: wire.Iterate) -> wire.SectionNames:
         """Return the current names of the matching sections."""
-        checkpoint, _ = self._resolve(connection, request.handle, CheckpointFlag.READ)
+        checkpoint = self._resolve(connection, request.handle, CheckpointFlag.READ)
         _, selection, time = request
         names = (
             name
@@ -451,7 +442,7 @@ class Checkpoints(Collection[Checkpoint]):
         self, connection: ConnectionId, request: wire.NextSection
     ) -> wire.SectionStatus:
         """Return the status of the first listed section that still exists."""
-        checkpoint, _ = self._resolve(connection, request.handle, CheckpointFlag.READ)
+        checkpoint = self._resolve(connection, request.handle, CheckpointFlag.READ)
         for position, name in enumerate(request.sections[:AIS_PARTS_MAX]):
             if section := checkpoint.sections.get(name):
                 size = len(section.data)
@@ -466,15 +457,13 @@ class Checkpoints(Collection[Checkpoint]):
 
     # -- Shared checks -----------------------------------------------------------------------------
 
-    def _resolve_writable(self, connection: ConnectionId, handle: int) -> tuple[Checkpoint, Handle]:
+    def _resolve_writable(self, connection: ConnectionId, handle: int) -> Checkpoint:
         checkpoint, open_handle = self.resolve_handle(connection, handle)
         if not open_handle.flags & CheckpointFlag.WRITE:
             raise RequestError(CsError.ACCESS, "checkpoint was not opened for writing")
-        return checkpoint, open_handle
+        return checkpoint
 
-    def _resolve(
-        self, connection: ConnectionId, handle: int, flag: int
-    ) -> tuple[Checkpoint, Handle]:
+    def _resolve(self, connection: ConnectionId, handle: int, flag: int) -> Checkpoint:
         """Resolve a handle that was opened with `flag` and whose data is accessible."""
         checkpoint, open_handle = self.resolve_handle(connection, handle)
         if flag & ~open_handle.flags:
@@ -488,18 +477,18 @@ class Checkpoints(Collection[Checkpoint]):
                 "collocated checkpoint has no active replica: set one first",
                 wire.WHOLE_CHECKPOINT,
             )
-        return checkpoint, open_handle
+        return checkpoint
 
-    def _section(self, checkpoint: Checkpoint, name: bytes) -> Section:
+    def _section(self, checkpoint: Checkpoint, name: bytes, part: int = 0) -> Section:
         if name not in checkpoint.sections:
-            raise RequestError(CsError.NOT_EXIST, "section does not exist")
+            raise RequestError(CsError.NOT_EXIST, "section does not exist", part)
         return checkpoint.sections[name]
 
     def _resolve_section(
         self, connection: ConnectionId, handle: int, name: bytes
     ) -> tuple[Checkpoint, Section]:
         """Look up a section in order to delete it or set its expiry time."""
-        checkpoint, _ = self._resolve(connection, handle, CheckpointFlag.WRITE)
+        checkpoint = self._resolve(connection, handle, CheckpointFlag.WRITE)
         if not name:
             raise RequestError(
                 CsError.INVALID_PARAM, "the unnamed section cannot be deleted or expire"

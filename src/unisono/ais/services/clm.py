@@ -10,6 +10,7 @@ from typing import Final
 
 from unisono._base.errors import CsError
 from unisono.ais.limits import AIS_BOOT_TIME_WAIT_NS
+from unisono.ais.services.arguments import check_timeout
 from unisono.ais.services.context import RequestError
 from unisono.ais.wire.clm import (
     ANY_NUMBER,
@@ -128,8 +129,7 @@ class Membership:
                     )
                 return DONE
             case GetNode(node, timeout):
-                if timeout <= 0:
-                    raise RequestError(CsError.TIMEOUT)
+                check_timeout(timeout)
                 self._check_known()
                 member = self._published.get(self._node_id if node == LOCAL_NODE else node)
                 if member is None:

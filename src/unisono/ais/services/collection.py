@@ -9,7 +9,7 @@ frees the name immediately, but the object exists until its last handle is close
 from collections.abc import Callable, Iterable, Iterator
 from hashlib import sha256
 from heapq import nsmallest
-from typing import Any, ClassVar, Generic, Protocol, TypeAlias, TypeVar
+from typing import Any, ClassVar, Generic, TypeAlias, TypeVar
 
 from unisono._base.errors import CsError
 from unisono.ais.limits import (
@@ -28,6 +28,7 @@ from unisono.ais.services.policy import (
     may_create,
     rule_for,
 )
+from unisono.ais.wire import ckpt, evt, lck, msg
 from unisono.ais.wire.messages import DONE
 from unisono.ais.wire.objects import (
     SAME_CREDENTIALS,
@@ -79,24 +80,7 @@ class Object(Record):
     """The client that last set the policy."""
 
 
-class OpenRequest(Protocol):
-    """The fields that the requests to open or create an object have in common."""
-
-    @property
-    def name(self) -> bytes:
-        """The object's name."""
-
-    @property
-    def policy(self) -> Policy:
-        """The policy that the object must have, or an empty tuple for any."""
-
-    @property
-    def expect(self) -> Policy:
-        """The accepted owners, or an empty tuple for the default."""
-
-    @property
-    def incarnation(self) -> bytes:
-        """The incarnation to reattach to, or an empty string."""
+OpenRequest: TypeAlias = ckpt.OpenCheckpoint | evt.OpenChannel | msg.OpenQueue | lck.OpenResource
 
 
 O = TypeVar("O", bound=Object)  # noqa: E741  one letter, as usual
@@ -256,6 +240,10 @@ class Collection(Generic[O]):
         """Return True if the caller is root in the realm of the object's owner."""
         principal = self.principal_of(connection)
         return not (principal.uid or principal.flags) and principal.realm == obj.owner.realm
+
+    def audit(self, connection: ConnectionId, obj: O, action: str) -> None:
+        """Record that a client has performed `action` on the object."""
+        self.context.audit(self.principal_of(connection), self.kind, action, obj.name, obj.ident)
 
     def _audit_denial(self, caller: Principal, obj: O, reason: str) -> None:
         own = caller.account == obj.owner.account
@@ -455,7 +443,7 @@ class Collection(Generic[O]):
             connection, request.name, Right.MANAGE, request.expect, as_admin=request.as_admin
         )
         self.context.begin_mutation()
-        self.context.audit(self.principal_of(connection), self.kind, "unlink", obj.name, obj.ident)
+        self.audit(connection, obj, "unlink")
         obj.is_unlinked = True
         self.release_name(obj)
         self.on_unlink(obj)
@@ -470,9 +458,7 @@ class Collection(Generic[O]):
         if not request.policy:
             raise RequestError(CsError.INVALID_PARAM, "a policy must have at least one entry")
         self.context.begin_mutation()
-        self.context.audit(
-            self.principal_of(connection), self.kind, "set policy", obj.name, obj.ident
-        )
+        self.audit(connection, obj, "set policy")
         if request.policy != obj.policy:
             obj.policy, obj.policy_author = request.policy, self.principal_of(connection)
             self.close_denied_handles(obj)

@@ -36,6 +36,7 @@ from unisono.ais.limits import (
 from unisono.ais.services.context import RequestError
 from unisono.ais.services.policy import Accounts, check_effective, read_conditions, read_entry
 from unisono.ais.wire.objects import (
+    EVERYBODY,
     LIMITS,
     Entry,
     Limit,
@@ -52,7 +53,6 @@ LOGGING: Final = "logging"
 _ROOT: Final = Entry(0, uid=0)
 """Follows the `admit` entries, so that admitting an application does not lock the operator out."""
 _REPEATABLE: Final = frozenset(("admit", "create", "policy"))
-_EVERYBODY: Final = (Entry(0, everybody=True),)
 
 
 class DaemonSettings(NamedTuple):
@@ -168,7 +168,7 @@ class _Reader:
         self._locations[prefix] = section.location
         self._namespaces[prefix] = Namespace(
             prefix,
-            self._entries(block, "create", read_conditions) or _EVERYBODY,
+            self._entries(block, "create", read_conditions) or EVERYBODY,
             self._entries(block, "policy", read_entry),
             block.text("hidden") == "yes",
         )
@@ -208,17 +208,13 @@ class _Reader:
             ais.text("group"),
             ais.number("nodes"),
             tuple(sorted(self._rules.values())),
-            self._read_logging(),
+            logging_settings(read_key_map(self._logging, self._report)),
             ais.text("storage") == "disk",
             ais.text("state_dir"),
             ais.number("max_format_level"),
             ais.text("state_id").lower(),
             lease_seconds=ais.number("lease_seconds"),
         )
-
-    def _read_logging(self) -> LoggingSettings:
-        """Parse the `logging` section, which has the same keys as in unisonod."""
-        return logging_settings(read_key_map(self._logging, self._report))
 
 
 def _fill(block: Block, section: Section) -> Block:

@@ -19,8 +19,8 @@ from unisono.ais.limits import (
     AIS_RETENTION_NS_MAX,
     AIS_SUBSCRIPTIONS_PER_HANDLE_MAX,
 )
-from unisono.ais.services.arguments import check_open_channel
-from unisono.ais.services.collection import Collection, Handle, Handlers, Object, SeriesHandlers
+from unisono.ais.services.arguments import check_open_channel, check_timeout
+from unisono.ais.services.collection import Collection, Handlers, Object, SeriesHandlers
 from unisono.ais.services.context import RequestError
 from unisono.ais.services.delivery_queue import lost_event
 from unisono.ais.services.policy import admits
@@ -101,8 +101,7 @@ class Channels(Collection[Channel]):
         """Open or create a channel, provided that the caller has every requested permission."""
         name, flags, policy, _, timeout, _ = request
         check_open_channel(flags)
-        if timeout <= 0:
-            raise RequestError(CsError.TIMEOUT)
+        check_timeout(timeout)
         rights: int = Right.OPEN
         for flag, right in _RIGHTS.items():
             rights |= right if flags & flag else 0
@@ -137,7 +136,7 @@ class Channels(Collection[Channel]):
         contents: Sequence[bytes],
     ) -> range:
         """Publish one event per item of `contents`, atomically, and return their IDs."""
-        channel, _ = self._resolve(connection, request.handle, ChannelFlag.PUBLISHER)
+        channel = self._resolve(connection, request.handle, ChannelFlag.PUBLISHER)
         _, _, _, priority, retention, claim, audience = request
         for pattern in set(patterns):
             check_patterns(pattern)
@@ -251,7 +250,7 @@ class Channels(Collection[Channel]):
 
     def subscribe(self, connection: ConnectionId, request: wire.Subscribe) -> Done:
         """Add a subscription and deliver the retained events that the handle has not received."""
-        channel, _ = self._resolve(connection, request.handle, ChannelFlag.SUBSCRIBER)
+        channel = self._resolve(connection, request.handle, ChannelFlag.SUBSCRIBER)
         handle, ident, filters, senders = request
         check_patterns(tuple(event_filter.data for event_filter in filters))
         if not filters or len(senders) > AIS_PATTERNS_MAX:
@@ -396,13 +395,13 @@ class Channels(Collection[Channel]):
         channel = self.by_handle.get(handle)
         return len(channel.retained) if channel else 0
 
-    def _resolve(self, connection: ConnectionId, handle: int, flag: int) -> tuple[Channel, Handle]:
+    def _resolve(self, connection: ConnectionId, handle: int, flag: int) -> Channel:
         channel, open_handle = self.resolve_handle(connection, handle)
         if not open_handle.flags & flag:
             raise RequestError(
                 CsError.ACCESS, f"channel was not opened with the {ChannelFlag(flag).name} flag"
             )
-        return channel, open_handle
+        return channel
 
 
 def passes(filters: tuple[Filter, ...], patterns: tuple[bytes, ...]) -> bool:
@@ -425,9 +424,7 @@ def passes(filters: tuple[Filter, ...], patterns: tuple[bytes, ...]) -> bool:
 
 def check_patterns(patterns: tuple[bytes, ...]) -> None:
     """Raise `RequestError` if there are too many patterns or one is too long."""
-    longest = 0
-    for pattern in patterns:
-        longest = max(longest, len(pattern))
+    longest = max(map(len, patterns), default=0)
     if len(patterns) > AIS_PATTERNS_MAX or longest > AIS_PATTERN_BYTES_MAX:
         limits = f"{AIS_PATTERNS_MAX} patterns of {AIS_PATTERN_BYTES_MAX} bytes"
         raise RequestError(

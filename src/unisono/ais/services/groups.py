@@ -74,7 +74,7 @@ class Groups(Collection[Group]):
         self.context.begin_mutation()
         group.members.insert(0, queue.ident)
         self._notify_trackers(group, queue.name, GroupChange.ADDED)
-        self._audit(connection, group, "insert")
+        self.audit(connection, group, "insert")
         return DONE
 
     def remove_queue(self, connection: ConnectionId, request: wire.RemoveQueue) -> Done:
@@ -85,7 +85,7 @@ class Groups(Collection[Group]):
             raise RequestError(CsError.NOT_EXIST, "queue is not a member of the group")
         self.context.begin_mutation()
         self._remove_member(group, queue)
-        self._audit(connection, group, "remove")
+        self.audit(connection, group, "remove")
         return DONE
 
     def track(self, connection: ConnectionId, request: wire.TrackGroup) -> wire.GroupMembers:
@@ -181,11 +181,6 @@ class Groups(Collection[Group]):
                 handle, (*others, changed), len(group.members), selection=group.selection
             )
             self.context.notify(open_handle.connection, notification)
-
-    def _audit(self, connection: ConnectionId, group: Group, action: str) -> None:
-        self.context.audit(
-            self.principal_of(connection), self.kind, action, group.name, group.ident
-        )
 
 
 def _select_queue(selection: GroupPolicy, queues: list[Queue], node: int, priority: int) -> Queue:

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from unisono._base.errors import CsError
 from unisono.ais.limits import AIS_DEADLOCK_STEPS_MAX
-from unisono.ais.services.arguments import check_lock_flags
+from unisono.ais.services.arguments import check_lock_flags, check_timeout
 from unisono.ais.services.collection import Collection, Handlers, Object
 from unisono.ais.services.context import Context, Key, Pending, RequestError
 from unisono.ais.services.policy import is_same
@@ -110,8 +110,7 @@ class Resources(Collection[Resource]):
     def open_resource(self, connection: ConnectionId, request: wire.OpenResource) -> Opened:
         """Open or create a resource. Opening requires the LOCK permission as well."""
         name, creates, policy, _, timeout, _ = request
-        if timeout <= 0:
-            raise RequestError(CsError.TIMEOUT)
+        check_timeout(timeout)
         resource = self.find_to_open(connection, request, _RIGHTS, creates=creates)
         if resource is None:
             self.check_create(connection, name, policy)
@@ -126,8 +125,7 @@ class Resources(Collection[Resource]):
         resource, _ = self.resolve_handle(connection, request.handle)
         handle, mode, flags, signal, timeout = request
         check_lock_flags(flags)
-        if timeout <= 0:
-            raise RequestError(CsError.TIMEOUT)
+        check_timeout(timeout)
         principal, context = self.principal_of(connection), self.context
         deadline = add_duration(context.now, timeout)
         sequence = context.connections[connection].last
@@ -166,8 +164,7 @@ class Resources(Collection[Resource]):
         lock = self._holdings.get(connection, {}).get(request.lock)
         if lock is None:
             raise RequestError(CsError.BAD_HANDLE, "lock is not held by this connection")
-        if request.timeout <= 0:
-            raise RequestError(CsError.TIMEOUT)
+        check_timeout(request.timeout)
         self.context.begin_mutation()
         resource = self._by_lock[request.lock]
         if lock.handle:

@@ -19,7 +19,12 @@ from unisono.ais.limits import (
     AIS_ROUND_USERS_MAX,
     AIS_TURN_LENGTH,
 )
-from unisono.ais.services.arguments import check_open_queue, check_send
+from unisono.ais.services.arguments import (
+    check_duration,
+    check_open_queue,
+    check_send,
+    check_timeout,
+)
 from unisono.ais.services.collection import Collection, Handlers, Object
 from unisono.ais.services.context import Context, Pending, RequestError, Shares, largest_share
 from unisono.ais.services.policy import admits, decide, is_same
@@ -176,8 +181,7 @@ class Queues(Collection[Queue]):
         name, flags, attributes, policy, _, timeout, _ = request
         check_open_queue(flags, attributes)
         creates = attributes is not None
-        if timeout <= 0:
-            raise RequestError(CsError.TIMEOUT)
+        check_timeout(timeout)
         queue = self.find_to_open(connection, request, _RIGHTS, creates=creates)
         if queue is not None:
             if attributes and attributes._replace(retention=0) != queue.attributes:
@@ -232,10 +236,7 @@ class Queues(Collection[Queue]):
         queue, _ = self.resolve_handle(connection, request.handle)
         if not is_same(self.principal_of(connection), queue.owner):
             self.check(connection, queue, Right.MANAGE)
-        if request.duration < 0:
-            raise RequestError(
-                CsError.INVALID_PARAM, f"duration must not be negative, got {request.duration}"
-            )
+        check_duration(request.duration)
         if queue.is_unlinked or queue.attributes.is_persistent:
             raise RequestError(
                 CsError.BAD_OPERATION,
@@ -271,8 +272,7 @@ class Queues(Collection[Queue]):
         check_send(request)
         groups = self.context.collections[Kind.GROUP]
         queue = self.find(request.destination)
-        if request.timeout <= 0:
-            raise RequestError(CsError.TIMEOUT)
+        check_timeout(request.timeout)
         if queue is not None:
             self.check(connection, queue, Right.SEND)
             self.check_owner(connection, queue, request.expect)
@@ -471,8 +471,7 @@ class Queues(Collection[Queue]):
                 CsError.INVALID_PARAM,
                 f"sender name too long: {len(request.claim)} bytes (maximum {AIS_NAME_BYTES_MAX})",
             )
-        if request.timeout <= 0:
-            raise RequestError(CsError.TIMEOUT)
+        check_timeout(request.timeout)
         self.context.begin_mutation()
         caller, size = self.context.connections[call.connection], len(request.data)
         if size > call.bytes_max or not self.context.has_response_space(caller, size, 0):

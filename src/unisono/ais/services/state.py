@@ -296,10 +296,13 @@ class State:
                 for process in decode(tuple[ClientProcess, ...], operation.body):
                     if process.node == origin.node:
                         self.context.absent_holders.renew(process, self._grace_deadline())
-            case OperationType.LEASE | OperationType.EXPIRE:
-                self._on_lock_operation(operation)
+            case OperationType.LEASE:
+                self._on_renewal(operation)
+            case OperationType.EXPIRE:
+                if self.may_expire(origin.node):
+                    self._on_expiry(decode(dict[ConnectionId, int], operation.body))
             case OperationType.SETTINGS:
-                if find_rule(origin.node, self._rules).trust != Trust.FULL:
+                if not self._is_trusted(origin.node):
                     raise WireError(f"node {origin.node} is not trusted to change the settings")
                 self._configure(check_settings(decode(Settings, operation.body)))
             case OperationType.TICK:
@@ -311,23 +314,19 @@ class State:
             case _:
                 raise WireError(f"unknown operation type {operation.input}")
 
-    def _on_lock_operation(self, operation: Operation) -> None:
-        match operation.input:
-            case OperationType.LEASE:
-                lease = Lease(operation.sequence, decode(int, operation.body))
-                if lease.renewal > END or not 0 < lease.duration <= AIS_LEASE_SECONDS_MAX * SECOND:
-                    raise WireError(f"invalid renewal: {lease}")
-                self.locks.renew(operation.connection, lease)
-            case OperationType.EXPIRE:
-                if self.may_expire(operation.connection.node):
-                    self._on_expiry(decode(dict[ConnectionId, int], operation.body))
-            case _:
-                raise WireError(f"unknown operation type {operation.input}")
+    def _on_renewal(self, operation: Operation) -> None:
+        lease = Lease(operation.sequence, decode(int, operation.body))
+        if lease.renewal > END or not 0 < lease.duration <= AIS_LEASE_SECONDS_MAX * SECOND:
+            raise WireError(f"invalid renewal: {lease}")
+        self.locks.renew(operation.connection, lease)
+
+    def _is_trusted(self, node: int) -> bool:
+        return find_rule(node, self._rules).trust == Trust.FULL
 
     def may_expire(self, node: int) -> bool:
         """Return True if a daemon may end leases: a fully trusted one, unless none is present."""
         nodes = node, *self.daemons.announcements
-        trusted = [each for each in nodes if find_rule(each, self._rules).trust == Trust.FULL]
+        trusted = [each for each in nodes if self._is_trusted(each)]
         return node in trusted or not trusted
 
     def _on_expiry(self, renewals: Mapping[ConnectionId, int]) -> None:
@@ -356,11 +355,7 @@ class State:
         if not self.daemons.has_majority_announced:
             return
         self._count_outage()
-        trusted = (
-            each
-            for each in self.daemons.announcements
-            if find_rule(each, self._rules).trust == Trust.FULL
-        )
+        trusted = filter(self._is_trusted, self.daemons.announcements)
         timekeeper = min(trusted, default=node)
         if timekeeper == node or not had_majority:
             error = self.daemons.announcements[timekeeper].wall_time - self.context.timestamp
