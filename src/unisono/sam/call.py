@@ -8,6 +8,7 @@ under another name so that it does not start a second supervisor.
 import json
 import sys
 from collections.abc import Callable
+from functools import reduce
 from importlib import import_module
 from pathlib import Path
 from runpy import run_path
@@ -38,9 +39,7 @@ def _import_function(location: dict[str, Any]) -> Any:
         target = getattr(import_module(location["module"]), first)
     else:
         target = run_path(location["file"], run_name=MAIN)[first]
-    for name in rest:
-        target = getattr(target, name)
-    return target
+    return reduce(getattr, rest, target)
 
 
 def main() -> None:

@@ -112,7 +112,8 @@ class Harness:
         self.lines: list[str] = []
         self.log = DaemonLog(LoggingSettings(to_stderr=False, to_syslog=False))
         self.log.listener = lambda _level, _subsystem, text: self.lines.append(text)
-        self.backend = StandaloneBackend([self.machines], start_on_reboot=settings.start_on_reboot)
+        self.backend = StandaloneBackend([self.machines])
+        self.backend.start_on_reboot = settings.start_on_reboot
         self.backend.shares_requests = settings.unknown == "silent"
         statistics = self.statistics = Statistics()
         access = Access(settings.groups)

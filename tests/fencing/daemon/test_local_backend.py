@@ -23,7 +23,8 @@ async def backend(virtual_time: None) -> AsyncIterator[Factory]:
     created: list[StandaloneBackend] = []
 
     def make(*hypervisors: FakeHypervisor, start_on_reboot: bool = False) -> StandaloneBackend:
-        created.append(StandaloneBackend(hypervisors, start_on_reboot=start_on_reboot))
+        created.append(StandaloneBackend(hypervisors))
+        created[-1].start_on_reboot = start_on_reboot
         return created[-1]
 
     yield make

@@ -4,7 +4,7 @@ A backend reports a VM as off only after observing that state. An incomplete inv
 such, and the absence of a VM from it proves nothing.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from enum import Enum
 from types import MappingProxyType
 from typing import Final, NamedTuple, Protocol
@@ -120,12 +120,6 @@ class Backend(Protocol):
 
     async def release(self, request: str) -> None:
         """Let another host handle the request, because its agent is unreachable from this one."""
-
-    def watch(self, changed: Callable[[], None]) -> None:
-        """Register a callback that runs on the event loop if the inventory may have changed."""
-
-    async def close(self) -> None:
-        """Disconnect from the hypervisors without affecting any VM."""
 
 
 def find(inventory: Inventory, target: str) -> Machine | Result:

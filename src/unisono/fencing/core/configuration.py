@@ -258,7 +258,25 @@ class _Reader:
         )
 
     def _block(self, path: str, node: Node | None) -> Block:
-        return _read_block(path, node, self._report)
+        report = self._report
+        if node is None:
+            return Block(path, SECTIONS[path].keys, report)
+        block = Block(path, SECTIONS[path].keys, report, node.location, node.label)
+        for value in node.values:
+            name, location, subject = value.name, value.location, f"{path}.{value.name}"
+            if (row := find_row(path, name)) is None:
+                hint = suggest_name(name, block.rows)
+                report.warning(location, subject, f"unknown key is ignored{hint}")
+            elif row.status is Status.OBSOLETE:
+                report.warning(location, subject, f"has no effect: {row.description}")
+            elif why := block.add(
+                row, name, value.text, location, may_repeat=path == _GROUP_SECTION
+            ):
+                if subject in _LENIENT_KEYS:
+                    report.warning(location, subject, f"is ignored: {why}")
+                else:
+                    report.error(location, subject, why)
+        return block
 
     def _warn_about_ignored(self, node: Node, path: str) -> None:
         """Warn about unknown sections and about sections shadowed by a later one."""
@@ -534,25 +552,6 @@ class _Reader:
         if self._daemon.number("debug") and settings.debug == "off":
             return replace(settings, debug="on")
         return settings
-
-
-def _read_block(path: str, node: Node | None, report: Diagnostics) -> Block:
-    if node is None:
-        return Block(path, SECTIONS[path].keys, report)
-    block = Block(path, SECTIONS[path].keys, report, node.location, node.label)
-    for value in node.values:
-        name, location, subject = value.name, value.location, f"{path}.{value.name}"
-        if (row := find_row(path, name)) is None:
-            hint = suggest_name(name, block.rows)
-            report.warning(location, subject, f"unknown key is ignored{hint}")
-        elif row.status is Status.OBSOLETE:
-            report.warning(location, subject, f"has no effect: {row.description}")
-        elif why := block.add(row, name, value.text, location, may_repeat=path == _GROUP_SECTION):
-            if subject in _LENIENT_KEYS:
-                report.warning(location, subject, f"is ignored: {why}")
-            else:
-                report.error(location, subject, why)
-    return block
 
 
 def normalize_vm_id(text: str) -> str:

@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 from unisono.fencing.core.backend import Inventory, Machine, Outcome, Result, find
 from unisono.fencing.core.decision import PowerState
 from unisono.fencing.core.operations import Listing
+from unisono.fencing.core.responses import RUNNING, SHUT_OFF
 from unisono.fencing.limits import FENCING_HOST_MACHINES_MAX, FENCING_PENDING_QUERIES_MAX
 from unisono.fencing.wire.cpg_messages import (
     CpgRequest,
@@ -28,8 +29,6 @@ from unisono.fencing.wire.cpg_messages import (
 )
 from unisono.fencing.wire.protocol import DENIED, FAIL, ON, STATUS, STATUS_OFF, SUCCESS
 
-RUNNING = 1
-SHUT_OFF = 5
 SURVEY_TARGET: Final = "unisono-fenced/survey"
 """The target of requests that only make fence_virtd list its VMs. No VM can have this name."""
 OUTCOMES = {SUCCESS: Outcome.DONE, STATUS_OFF: Outcome.IS_OFF, DENIED: Outcome.DENIED}

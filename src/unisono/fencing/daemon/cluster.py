@@ -119,7 +119,7 @@ class ClusterBackend:
 
     def find_unfenceable(self) -> dict[str, str]:
         """Return the reason why a request would not succeed now, by the name of each such VM."""
-        reason = self.unavailable_reason
+        reason = self._group.unavailable_reason
         return {
             name: reason or error or describe(hosts[0])
             for name, (error, hosts) in self.find_blocked().items()
@@ -160,18 +160,9 @@ class ClusterBackend:
             async with asyncio.timeout(QUERY_SECONDS_MAX):
                 await self._group.commit(ReleaseRequest(request))
 
-    def watch(self, changed: Callable[[], None]) -> None:
-        """Register a callback for changes to the cluster's inventory."""
-        self._group.watch(changed)
-
     async def close(self) -> None:
         """Leave the group, which makes `HostGroup.run` return."""
         self._group.stop()
-
-    @property
-    def unavailable_reason(self) -> str:
-        """The reason why requests cannot be answered now, or "" if they can."""
-        return self._group.unavailable_reason
 
     # -- Request coordination ----------------------------------------------------------------------
 

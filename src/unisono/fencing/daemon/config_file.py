@@ -66,20 +66,15 @@ def read_configuration(
     settings, warnings = load(text, str(path), _resolve, name)
     warnings += warn_of_untrusted(path)
     errors = _check_confirm_command(settings, path)
-    machines = [
-        key
-        for key_settings in settings.keys
-        for key in _read_keys(key_settings, directory, errors, warnings, dry_run=dry_run)
-    ]
+
+    def read_keys(key_settings: KeySettings) -> list[Key]:
+        return list(_read_keys(key_settings, directory, errors, warnings, dry_run=dry_run))
+
+    machines = [key for key_settings in settings.keys for key in read_keys(key_settings)]
     keys: dict[str, list[Key]] = {}
     for listener in settings.listeners:
         if isinstance(listener, SignedSettings):
-            common = [listener.key] if listener.key else []
-            own = [
-                key
-                for key_settings in common
-                for key in _read_keys(key_settings, directory, errors, warnings, dry_run=dry_run)
-            ]
+            own = read_keys(listener.key) if listener.key else []
             keys[listener.name] = [*own, *machines] or [NO_KEY]
     host_keys = None
     if settings.cluster is not None:

@@ -22,7 +22,7 @@ from msgspec.json import decode, encode
 
 from unisono._base.errors import CommitUnknown, UsageError
 from unisono._os.blocking_calls import BlockingCalls, TooManyCalls
-from unisono._os.linux.files import sync_directory, write_atomically
+from unisono._os.linux.files import write_atomically
 from unisono.fencing.core.backend import Outcome
 from unisono.fencing.core.decision import PowerState, Presence
 from unisono.fencing.core.hook_script import PROBE_NAME, PROBE_UUID, REFUSAL
@@ -31,7 +31,7 @@ from unisono.fencing.core.records import HostRecord, MachineRecord
 from unisono.fencing.daemon.cluster import ClusterBackend
 from unisono.fencing.daemon.host_group import HostGroup
 from unisono.fencing.daemon.hypervisors.libvirt_hypervisor import has_failed, load_libvirt
-from unisono.fencing.daemon.owners_file import Disk
+from unisono.fencing.daemon.owners_file import Disk, delete_durably
 from unisono.fencing.wire.protocol import ON
 
 ACQUIRE_SECONDS_MAX: Final = 8.0
@@ -295,7 +295,7 @@ class HookMonitor:
             return "it cannot guard backends other than libvirt"
         try:
             async with asyncio.timeout(PROBE_SECONDS_MAX):
-                await self._files.run(_delete, self._unused)
+                await self._files.run(delete_durably, self._unused)
         except (OSError, TooManyCalls) as reason:
             return f"cannot delete {self._unused}: {str(reason) or 'timed out'}"
         for _, uri in self.backends:
@@ -331,12 +331,6 @@ def _probe(uri: str, count_refusals: Callable[[], int]) -> str:
         with suppress(libvirt.libvirtError):
             connection.close()
     return errors[0] if errors else "libvirtd does not call it: reload libvirtd"
-
-
-def _delete(path: Path) -> None:
-    if path.exists():  # a read-only file system refuses even to delete a missing file
-        path.unlink()
-        sync_directory(path.parent)
 
 
 def _list_failed_autostarts(uri: str) -> list[tuple[str, str]]:

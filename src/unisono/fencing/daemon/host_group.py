@@ -55,6 +55,7 @@ from unisono.fencing.daemon.sealed_hosts import (
     VersionsGroup,
     exchange_versions,
 )
+from unisono.fencing.daemon.waiting import wait_until_set
 from unisono.fencing.limits import FENCING_HOST_MACHINES_MAX
 from unisono.fencing.wire.protocol import OFF, ON, REBOOT
 from unisono.replication.driver import ReplicaDriver
@@ -240,11 +241,11 @@ class HostGroup:
 
     async def next_message(self, seconds: float) -> None:
         """Wait for the next message or group event, for at most `seconds`."""
-        await _wait(self._message, seconds)
+        await wait_until_set(self._message, seconds)
 
     async def next_change(self, seconds: float | None = None) -> None:
         """Wait for a change of membership, host state or inventory, for at most `seconds`."""
-        await _wait(self._change, seconds)
+        await wait_until_set(self._change, seconds)
 
     def watch(self, changed: Callable[[], None]) -> None:
         """Register a callback for changes to the cluster's inventory."""
@@ -350,7 +351,7 @@ class HostGroup:
     async def _pause(self, reason: str, seconds: float) -> None:
         self._error = reason
         self._notify(is_change=True)
-        await _wait(self._is_stopping, seconds)
+        await wait_until_set(self._is_stopping, seconds)
 
     async def _participate(self, host: Host, group: RecordsGroup) -> None:
         cluster, settings = self.cluster, self._settings
@@ -603,7 +604,7 @@ class HostGroup:
             heartbeat, sent_at = Heartbeat(cluster.records.view, sorted(out)), loop_time()
             await self.commit(*self._announcement(checked), heartbeat)
             cluster.heartbeats.on_heartbeat(cluster.ring_nodes, cluster.present, sent_at)
-            await _wait(local.is_stale, HEARTBEAT_INTERVAL_SECONDS)
+            await wait_until_set(local.is_stale, HEARTBEAT_INTERVAL_SECONDS)
 
     def _announcement(self, checked: tuple[str, ...] = ()) -> list[Operation]:
         """Return what the group does not know about this host yet. The caller must commit it."""
@@ -634,7 +635,7 @@ class HostGroup:
     async def _keep_saved(self) -> None:
         """Save every change, without making any request wait for the disk."""
         while True:
-            await _wait(self.is_unsaved, REJOIN_SECONDS if self.file.error else None)
+            await wait_until_set(self.is_unsaved, REJOIN_SECONDS if self.file.error else None)
             self.is_unsaved.clear()
             if not self._table:
                 await self.file.save()
@@ -665,12 +666,6 @@ class HostGroup:
                 "cannot resign, so the other hosts may wait for this one to return or be fenced: "
                 f"{str(reason) or 'the hypervisor, the disk or the ring is too slow'}"
             )
-
-
-async def _wait(event: asyncio.Event, seconds: float | None) -> None:
-    with suppress(TimeoutError):
-        async with asyncio.timeout(seconds):
-            await event.wait()
 
 
 async def read_addresses(node_id: int, instance: str | None) -> list[str]:

@@ -16,6 +16,7 @@ import socket
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
+from dataclasses import dataclass
 from functools import partial
 from hmac import compare_digest
 from typing import Any, Final, Protocol, TypeAlias
@@ -39,6 +40,7 @@ from unisono.fencing.core.admission import (
 from unisono.fencing.core.schema import SignedSettings, TcpSettings, VsockSettings
 from unisono.fencing.daemon.responder import Responder, Response, Statistics
 from unisono.fencing.daemon.state_files import Neighbours
+from unisono.fencing.daemon.waiting import cancel_all
 from unisono.fencing.limits import (
     FENCING_EVICTION_GRACE_SECONDS,
     FENCING_HANDSHAKE_SECONDS_MAX,
@@ -74,30 +76,21 @@ class Listener(Protocol):
         """Wait until the listener's own tasks have finished."""
 
 
+@dataclass(eq=False)
 class ListenerContext:
     """The components shared by all listeners. `responder` is replaced on reload."""
 
-    def __init__(
-        self,
-        admission: Admission,
-        sessions: Sessions,
-        challenges: Challenges,
-        responder: Responder,
-        statistics: Statistics,
-        on_log: Callable[[Log], None],
-        clock: Callable[[], int],
-    ) -> None:
-        self.admission = admission
-        self.sessions = sessions
-        self.challenges = challenges
-        self.responder = responder
-        self.statistics = statistics
-        self.on_log = on_log
-        self.clock = clock
-        self.neighbours: Neighbours | None = None
-        """Where multicast listeners record other hosts; None disables announcements."""
-        self.on_report: Callable[[bytes, str], None] = lambda _data, _source: None
-        """Receives the other hosts' reports of their VMs that arrive at a multicast listener."""
+    admission: Admission
+    sessions: Sessions
+    challenges: Challenges
+    responder: Responder
+    statistics: Statistics
+    on_log: Callable[[Log], None]
+    clock: Callable[[], int]
+    neighbours: Neighbours | None = None
+    """Where multicast listeners record other hosts; None disables announcements."""
+    on_report: Callable[[bytes, str], None] = lambda _data, _source: None
+    """Receives the other hosts' reports of their VMs that arrive at a multicast listener."""
 
     def drop(self, listener: str, source: str, reason: DropReason, text: str) -> None:
         """Count a dropped request and log the reason, unless it is an ordinary retransmission."""
@@ -318,11 +311,7 @@ class Sessions:
 
     async def close(self) -> None:
         """Cancel all sessions and wait for them to finish."""
-        tasks = [*self._sources, *self.lobby.sources]
-        for task in tasks:
-            task.cancel()
-        if tasks:
-            await asyncio.wait(tasks)
+        await cancel_all([*self._sources, *self.lobby.sources])
 
     def _make_room(self, source: str) -> bool:
         if self._counts[source] >= self.source_max:

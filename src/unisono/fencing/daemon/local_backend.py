@@ -8,8 +8,7 @@ Corresponds to libvirt.c and virt.c in fence-agents' agents/virt/server.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from types import MappingProxyType
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
@@ -47,19 +46,6 @@ A kill at the moment of the handover can lose both ends, so a short migration is
 """
 
 
-class _Scan(NamedTuple):
-    """The inventory of one hypervisor."""
-
-    hypervisor: Hypervisor
-    machines: Sequence[Machine]
-    errors: tuple[str, ...] = ()
-    saved: frozenset[str] = frozenset()
-    migrating: frozenset[str] = frozenset()
-    ended: frozenset[str] = frozenset()
-    migrated: frozenset[str] = frozenset()
-    departures: Mapping[str, str] = MappingProxyType({})
-
-
 class LocatedVm(NamedTuple):
     """A VM and the hypervisors that list it."""
 
@@ -75,9 +61,9 @@ class LocatedVm(NamedTuple):
 class Reading:
     """One scan of every hypervisor. Concurrent requests share it, and the lookups in it."""
 
-    def __init__(self, scans: Sequence[_Scan]) -> None:
+    def __init__(self, scans: Mapping[Hypervisor, Inventory]) -> None:
         self.scans = scans
-        self.inventory = _merge(scans)
+        self.inventory = _merge(scans.values())
         self._located: dict[str, LocatedVm | Result] = {}
 
     def locate(self, target: str) -> LocatedVm | Result:
@@ -89,8 +75,8 @@ class Reading:
     def locate_processes(self) -> dict[str, str]:
         """Return the location of the hypervisor of each VM that has a process, by identity."""
         return {
-            vm.identity: scan.hypervisor.location
-            for scan in self.scans
+            vm.identity: hypervisor.location
+            for hypervisor, scan in self.scans.items()
             for vm in scan.machines
             if vm.is_on and vm.uuid not in scan.saved
         }
@@ -100,26 +86,26 @@ class Reading:
         if isinstance(machine, Result):
             return machine
         copies = [
-            (scan, listed)
-            for scan in self.scans
+            (hypervisor, listed)
+            for hypervisor, scan in self.scans.items()
             for listed in scan.machines
             if listed.identity == machine.identity
         ]
-        running = [scan for scan, listed in copies if listed.is_on]
+        running = [hypervisor for hypervisor, listed in copies if listed.is_on]
         if len(running) > 1 and not machine.uuid:  # with a UUID, it is one migrating VM
             text = f"{len(running)} running VMs have this name and no UUID: assign UUIDs to them"
             return Result(Outcome.FAILED, text)
         names = {listed.name for _, listed in copies if listed.is_on}
         # One qmp directory can list both ends of a migration under the names of their sockets.
-        is_spread = len({scan.hypervisor for scan in running}) > 1
+        is_spread = len(set(running)) > 1
         if len(names) > 1 and is_spread and machine.uuid not in self.inventory.migrating:
             return Result(Outcome.FAILED, CLONED_TEXT)
         return LocatedVm(
             machine,
-            tuple(dict.fromkeys(scan.hypervisor for scan, _ in copies)),
-            tuple(dict.fromkeys(scan.hypervisor for scan in running)),
+            tuple(dict.fromkeys(hypervisor for hypervisor, _ in copies)),
+            tuple(dict.fromkeys(running)),
             self.inventory.errors,
-            has_process=any(machine.uuid not in scan.saved for scan in running),
+            has_process=any(machine.uuid not in self.scans[each].saved for each in running),
         )
 
 
@@ -177,7 +163,7 @@ class LocalBackend:
 
     async def find_failing(self) -> set[str]:
         """Return the locations of the hypervisors that cannot list all their VMs right now."""
-        return {scan.hypervisor.location for scan in (await self._read()).scans if scan.errors}
+        return {each.location for each, scan in (await self._read()).scans.items() if scan.errors}
 
     def mark_running_elsewhere(self, uuid: str) -> None:
         """Tell the hypervisors that another host runs a VM that is saved here."""
@@ -220,10 +206,12 @@ class LocalBackend:
 
     async def _scan_all(self) -> Reading:
         self._scan_started = True
+        hypervisors = self._hypervisors  # a reload may replace them during the scan
         try:
-            if len(self._hypervisors) == 1:
-                return Reading([await _scan_hypervisor(self._hypervisors[0])])
-            return Reading(await asyncio.gather(*map(_scan_hypervisor, self._hypervisors)))
+            if len(hypervisors) == 1:
+                return Reading({hypervisors[0]: await _scan_hypervisor(hypervisors[0])})
+            scans = await asyncio.gather(*map(_scan_hypervisor, hypervisors))
+            return Reading(dict(zip(hypervisors, scans, strict=True)))
         finally:
             self._scan_task, self._scan_started = None, False
 
@@ -387,14 +375,14 @@ async def find_ending(hypervisor: Hypervisor, machine: Machine) -> Ending:
         raise HypervisorError(f"{hypervisor.location} is not responding") from error
 
 
-def _state(scan: _Scan, machine: Machine) -> bool | None:
+def _state(scan: Inventory, machine: Machine) -> bool | None:
     """Return whether a hypervisor runs the VM, or None if that is unknown."""
     states = [listed.is_on for listed in scan.machines if listed.identity == machine.identity]
     # A transient VM disappears from the inventory when it is powered off.
     return None if scan.errors and not states else any(states)
 
 
-def _merge(scans: Sequence[_Scan]) -> Inventory:
+def _merge(scans: Collection[Inventory]) -> Inventory:
     """Combine the scans. A renamed VM is listed under each of its names, with the same state."""
     listed = [machine for scan in scans for machine in scan.machines]
     running = {machine.identity for machine in listed if machine.is_on}
@@ -417,21 +405,21 @@ def _merge(scans: Sequence[_Scan]) -> Inventory:
     return Inventory(tuple(machines), errors, saved, migrating, ended, migrated, departures)
 
 
-async def _scan_hypervisor(hypervisor: Hypervisor) -> _Scan:
+async def _scan_hypervisor(hypervisor: Hypervisor) -> Inventory:
     try:
         async with asyncio.timeout(FENCING_INVENTORY_SECONDS_MAX):
             inventory = await hypervisor.inventory()
     except HypervisorError as error:
-        return _Scan(hypervisor, (), (str(error),))
+        return Inventory((), (str(error),))
     except TimeoutError:
         error_message = (
             f"{hypervisor.location} did not respond within {FENCING_INVENTORY_SECONDS_MAX} s"
         )
-        return _Scan(hypervisor, (), (error_message,))
+        return Inventory((), (error_message,))
     if len(inventory.machines) > FENCING_MACHINES_MAX:
         error_message = (
             f"{hypervisor.location} has too many VMs: {len(inventory.machines)} "
             f"(maximum {FENCING_MACHINES_MAX})"
         )
-        return _Scan(hypervisor, (), (error_message,))
-    return _Scan(hypervisor, *inventory)
+        return Inventory((), (error_message,))
+    return inventory

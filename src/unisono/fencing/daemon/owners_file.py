@@ -67,9 +67,15 @@ class StateDirectory:
     def _write(self, path: Path, data: bytes | None) -> None:
         if data is not None:
             write_atomically(path, data, mode=0o600, single_writer=True)
-        elif path.exists():
-            path.unlink()
-            sync_directory(path.parent)
+        else:
+            delete_durably(path)
+
+
+def delete_durably(path: Path) -> None:
+    """Delete a file if it exists, and sync its directory."""
+    if path.exists():  # a read-only file system refuses even to delete a missing file
+        path.unlink()
+        sync_directory(path.parent)
 
 
 @dataclass(slots=True)

@@ -29,6 +29,7 @@ from unisono.fencing.core.schema import (
     TcpSettings,
 )
 from unisono.fencing.core.versions import HostVersion, Roster
+from unisono.fencing.daemon.waiting import wait_until_set
 from unisono.fencing.wire.protocol import HASH_NAMES
 from unisono.replication.host import Host
 from unisono.replication.limits import SEALED_AUTH_TIMEOUT_SECONDS
@@ -179,9 +180,7 @@ async def exchange_versions(
     try:
         async with group, asyncio.TaskGroup() as tasks:
             running = [tasks.create_task(each()) for each in (receive, announce)]
-            with suppress(TimeoutError):
-                async with asyncio.timeout(SETTLE_SECONDS_MAX):
-                    await is_settled.wait()
+            await wait_until_set(is_settled, SETTLE_SECONDS_MAX)
             yield
             for task in running:
                 task.cancel()

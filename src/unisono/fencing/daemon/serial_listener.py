@@ -7,7 +7,6 @@ agents/virt/server.
 
 import asyncio
 import socket
-from collections.abc import Collection
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -23,6 +22,7 @@ from unisono.fencing.daemon.hypervisors.hypervisor import HypervisorError
 from unisono.fencing.daemon.hypervisors.libvirt_hypervisor import LibvirtHypervisor
 from unisono.fencing.daemon.hypervisors.qemu_processes import explain_impostor
 from unisono.fencing.daemon.listener import ListenerContext
+from unisono.fencing.daemon.waiting import cancel_all, wait_until_set
 from unisono.fencing.limits import FENCING_SEND_SECONDS_MAX
 from unisono.fencing.wire.protocol import (
     SUCCESS,
@@ -77,11 +77,7 @@ class SerialListener:
             while True:
                 self._rescan.clear()
                 await self._find_ports()
-                try:
-                    async with asyncio.timeout(POLL_INTERVAL_SECONDS):
-                        await self._rescan.wait()
-                except TimeoutError:
-                    continue
+                await wait_until_set(self._rescan, POLL_INTERVAL_SECONDS)
         finally:
             await self._hypervisor.close()
 
@@ -121,12 +117,12 @@ class SerialListener:
                         if (request := self._admit(frame, source)) is None:
                             continue
                         # Responses carry no request ID, so the next agent would accept a stale one.
-                        await _cancel_all(response_tasks)
+                        await cancel_all(response_tasks)
                         response_tasks = {asyncio.create_task(self._respond(port, request, source))}
             except OSError:  # the VM is off
                 return
             finally:
-                await _cancel_all(response_tasks)
+                await cancel_all(response_tasks)
 
     def _admit(self, frame: bytes, source: Source) -> Request | None:
         """Decode a frame; log the reason and return None if it is dropped."""
@@ -154,11 +150,3 @@ class SerialListener:
             with suppress(OSError):  # the VM is off or is not reading
                 async with asyncio.timeout(FENCING_SEND_SECONDS_MAX):
                     await asyncio.get_running_loop().sock_sendall(port, data)
-
-
-async def _cancel_all(response_tasks: Collection[asyncio.Task[None]]) -> None:
-    """Cancel the tasks and wait for them to finish."""
-    for task in response_tasks:
-        task.cancel()
-    if response_tasks:
-        await asyncio.wait(response_tasks)

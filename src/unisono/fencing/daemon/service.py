@@ -52,6 +52,7 @@ from unisono.fencing.daemon.state_files import (
     ReplayFile,
     read_fingerprints,
 )
+from unisono.fencing.daemon.waiting import cancel_all
 from unisono.fencing.limits import FENCING_INVENTORY_SECONDS_MAX
 from unisono.fencing.paths import fenced_control_path
 
@@ -116,9 +117,9 @@ class FencingService:
             self._statistics,
             log.on_log,
             time.monotonic_ns,
+            self._neighbours,
+            self._channel.received,
         )
-        self._context.neighbours = self._neighbours
-        self._context.on_report = self._channel.received
         self.stopped: asyncio.Future[int] = self._loop.create_future()
         self.ready: asyncio.Future[str] = self._loop.create_future()
 
@@ -148,11 +149,7 @@ class FencingService:
         for listener in self._listeners.values():
             listener.close()
             await listener.wait_closed()
-        tasks = list(self._tasks)
-        for task in tasks:
-            task.cancel()
-        if tasks:
-            await asyncio.wait(tasks)
+        await cancel_all(list(self._tasks))
         if self._cluster is not None:
             await self._cluster.close()
         await self._backend.close()

@@ -27,6 +27,7 @@ from unisono.fencing.daemon.local_backend import (
     find_ending,
 )
 from unisono.fencing.daemon.report_exchange import ReportChannel
+from unisono.fencing.daemon.waiting import wait_until_set
 from unisono.fencing.wire.protocol import DEVSTATUS, EXPLAIN, HOSTLIST, ON
 
 if TYPE_CHECKING:
@@ -56,15 +57,9 @@ _UNHEARD: Final = (
 class StandaloneBackend(LocalBackend):
     """A `Backend` that keeps track of its VMs' runs. It is alone until `join` is called."""
 
-    def __init__(
-        self,
-        hypervisors: Sequence[Hypervisor],
-        stored: StoredRuns | None = None,
-        *,
-        start_on_reboot: bool = False,
-    ) -> None:
+    def __init__(self, hypervisors: Sequence[Hypervisor], stored: StoredRuns | None = None) -> None:
         super().__init__(hypervisors)
-        self.start_on_reboot = start_on_reboot
+        self.start_on_reboot = False
         self.shares_requests = False
         """Whether other hosts receive the same multicast requests.
 
@@ -121,9 +116,7 @@ class StandaloneBackend(LocalBackend):
                         await self._settle(record, record.machine._replace(is_on=is_saved))
             save()
             await asyncio.sleep(PAUSE_SECONDS_MIN)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(POLL_SECONDS):
-                    await self._is_stale.wait()
+            await wait_until_set(self._is_stale, POLL_SECONDS)
 
     async def watch_hosts(self) -> None:
         """Look for hosts that are up without their daemon, until cancelled."""

@@ -19,7 +19,7 @@ import re
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from enum import Enum, auto
 from functools import cache, partial
 from importlib import import_module
@@ -35,6 +35,7 @@ from unisono._os.exhaustion import suppress_unless_exhausted
 from unisono.fencing.core.backend import Inventory, Machine
 from unisono.fencing.daemon.hypervisors.hypervisor import Ending, HypervisorError, Stopped
 from unisono.fencing.daemon.hypervisors.qemu_processes import read_command_line
+from unisono.fencing.daemon.waiting import wait_until_set
 from unisono.fencing.limits import (
     FENCING_INVENTORY_SECONDS_MAX,
     FENCING_MACHINES_MAX,
@@ -157,7 +158,8 @@ class LibvirtHypervisor:
         self._epoch = 0
         self._attempted_at = self._failed_attempt_at = self._loop.time()
         """When the latest connection attempt began, and the latest one that failed."""
-        self._error_message = "not connected yet"
+        self.error_message = "not connected yet"
+        """The reason why there is no connection, or "" while connected."""
         self._discarded = DomainSet(_set_directory(state_dir, "discarded-images", uri), log)
         """The domains whose saved memory has been removed, or superseded on another host.
 
@@ -187,11 +189,6 @@ class LibvirtHypervisor:
         self._connect_task = asyncio.create_task(self._keep_connected())
 
     # -- Hypervisor interface ----------------------------------------------------------------------
-
-    @property
-    def error_message(self) -> str:
-        """The reason why there is no connection, or "" while connected."""
-        return self._error_message
 
     async def inventory(self) -> Inventory:
         """Return all domains, whether active or only defined."""
@@ -268,7 +265,7 @@ class LibvirtHypervisor:
         self._connect_task.cancel()
         with suppress(asyncio.CancelledError):
             await self._connect_task
-        self._error_message = "closed"
+        self.error_message = "closed"
         queries = self._queries, self._guest_queries
         for calls in (*queries, self._power_calls, self._starts, self._event_calls):
             calls.close(self._disconnect)
@@ -399,16 +396,16 @@ class LibvirtHypervisor:
         now = self._loop.time()
         # A libvirtd that stays hung must not hold up each request for other hypervisors' VMs.
         deadline = max(self._attempted_at + CONNECT_SECONDS_MAX, now + RETRY_SECONDS_MAX)
-        while self._error_message:
+        while self.error_message:
             if self._failed_attempt_at > now or self._loop.time() > deadline:
-                raise HypervisorError(f"{self.location}: {self._error_message}")
+                raise HypervisorError(f"{self.location}: {self.error_message}")
             self._reconnect.set()
             await asyncio.sleep(RETRY_SECONDS_MIN)
 
     def _on_connection_lost(self, epoch: int, reason: str) -> None:
         if epoch == self._epoch:
-            self._epoch, self._error_message = epoch + 1, f"connection lost: {reason}"
-            self._log_message(f"{self.location}: {self._error_message}")
+            self._epoch, self.error_message = epoch + 1, f"connection lost: {reason}"
+            self._log_message(f"{self.location}: {self.error_message}")
             self._endings.clear()
             self._departures = {}
             self._with_image.clear()
@@ -427,19 +424,17 @@ class LibvirtHypervisor:
                 migrated = await self._event_calls.run(self._subscribe, epoch)
             except (self._libvirt.libvirtError, TooManyCalls, HypervisorError, OSError) as error:
                 self._failed_attempt_at = started_at
-                if (message := f"cannot connect: {_error_message(error)}") != self._error_message:
-                    self._error_message = message
+                if (message := f"cannot connect: {_error_message(error)}") != self.error_message:
+                    self.error_message = message
                     self._log_message(f"{self.location}: {message}; retrying in the background")
             else:
                 if epoch == self._epoch:  # or the new connection has already failed
                     self._endings = dict.fromkeys(migrated, Ending.MIGRATED) | self._endings
-                    self._error_message = ""
+                    self.error_message = ""
                     self._log_message(f"{self.location}: connected")
                     self._changed()
             self._reconnect.clear()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(RETRY_SECONDS_MAX if self._error_message else None):
-                    await self._reconnect.wait()
+            await wait_until_set(self._reconnect, RETRY_SECONDS_MAX if self.error_message else None)
             await asyncio.sleep(RETRY_SECONDS_MIN)
 
     # -- In worker threads and libvirt's event thread ----------------------------------------------
@@ -724,21 +719,24 @@ def _is_migrating(libvirt: ModuleType, state: int, reason: int) -> bool:
     )
 
 
+class _IgnoredErrors(AbstractContextManager[None]):
+    """Suppresses the libvirt errors that have one of these codes."""
+
+    def __init__(self, libvirt: ModuleType, *codes: int) -> None:
+        self._error_type, self._codes = libvirt.libvirtError, codes
+
+    def __exit__(self, _kind: object, error: Any, _trace: object) -> bool:
+        return isinstance(error, self._error_type) and error.get_error_code() in self._codes
+
+
 def _read_states(connection: Any, libvirt: ModuleType) -> list[tuple[Any, int, int]]:
-    try:
+    with _IgnoredErrors(libvirt, libvirt.VIR_ERR_NO_SUPPORT):
         found = connection.getAllDomainStats(libvirt.VIR_DOMAIN_STATS_STATE, 0)
         return [(domain, stats["state.state"], stats["state.reason"]) for domain, stats in found]
-    except libvirt.libvirtError as error:
-        if error.get_error_code() != libvirt.VIR_ERR_NO_SUPPORT:
-            raise
     states = []
     for domain in connection.listAllDomains():
-        try:
+        with _IgnoredErrors(libvirt, libvirt.VIR_ERR_NO_DOMAIN):  # it may have vanished since
             state, reason = domain.state()
-        except libvirt.libvirtError as error:  # it may have vanished since it was listed
-            if error.get_error_code() != libvirt.VIR_ERR_NO_DOMAIN:
-                raise
-        else:
             states.append((domain, state, reason))
     return states
 
@@ -795,13 +793,10 @@ def may_be_migrating(connection: Any, libvirt: ModuleType, machine: Machine) -> 
     This is only a hint: libvirt also reports a restored, paused domain as migrating.
     """
     migrating = [libvirt.VIR_DOMAIN_PAUSED, libvirt.VIR_DOMAIN_PAUSED_MIGRATION]
-    try:
+    with _IgnoredErrors(libvirt, libvirt.VIR_ERR_NO_DOMAIN):
         domain = connection.lookupByUUIDString(machine.uuid)
         return domain.state() == migrating or _is_in_post_copy(libvirt, domain)
-    except libvirt.libvirtError as error:
-        if error.get_error_code() != libvirt.VIR_ERR_NO_DOMAIN:
-            raise
-        return False
+    return False
 
 
 def _is_in_post_copy(libvirt: ModuleType, domain: Any) -> bool:
@@ -832,14 +827,10 @@ def abort_migration(connection: Any, libvirt: ModuleType, machine: Machine) -> b
 
 def destroy_domain(connection: Any, libvirt: ModuleType, machine: Machine) -> bool:
     """Kill the domain's process; return False if it had none."""
-    try:
+    with _IgnoredErrors(libvirt, libvirt.VIR_ERR_OPERATION_INVALID, libvirt.VIR_ERR_NO_DOMAIN):
         connection.lookupByUUIDString(machine.uuid).destroy()
-    except libvirt.libvirtError as error:
-        already_off = libvirt.VIR_ERR_OPERATION_INVALID, libvirt.VIR_ERR_NO_DOMAIN
-        if error.get_error_code() not in already_off:
-            raise
-        return False
-    return True
+        return True
+    return False
 
 
 def discard_image(connection: Any, libvirt: ModuleType, machine: Machine) -> bool:
@@ -850,12 +841,9 @@ def discard_image(connection: Any, libvirt: ModuleType, machine: Machine) -> boo
 
 
 def _has_image(connection: Any, libvirt: ModuleType, uuid: str) -> bool:
-    try:
+    with _IgnoredErrors(libvirt, libvirt.VIR_ERR_NO_SUPPORT, libvirt.VIR_ERR_NO_DOMAIN):
         return bool(connection.lookupByUUIDString(uuid).hasManagedSaveImage())
-    except libvirt.libvirtError as error:
-        if error.get_error_code() not in (libvirt.VIR_ERR_NO_SUPPORT, libvirt.VIR_ERR_NO_DOMAIN):
-            raise
-        return False
+    return False
 
 
 def create_domain(
@@ -887,12 +875,9 @@ def find_reason(
     connection: Any, libvirt: ModuleType, machine: Machine, pid_files: Path | None
 ) -> str:
     """Return why the domain is shut off, or ""; raise OSError if libvirtd has lost its process."""
-    try:
+    state, reason = libvirt.VIR_DOMAIN_SHUTOFF, libvirt.VIR_DOMAIN_SHUTOFF_UNKNOWN
+    with _IgnoredErrors(libvirt, libvirt.VIR_ERR_NO_DOMAIN):
         state, reason = connection.lookupByUUIDString(machine.uuid).state()
-    except libvirt.libvirtError as error:
-        if error.get_error_code() != libvirt.VIR_ERR_NO_DOMAIN:
-            raise
-        state, reason = libvirt.VIR_DOMAIN_SHUTOFF, libvirt.VIR_DOMAIN_SHUTOFF_UNKNOWN
     if state != libvirt.VIR_DOMAIN_SHUTOFF:
         return ""
     if pid_files is not None and _has_process(pid_files / f"{machine.name}.pid", machine.uuid):
