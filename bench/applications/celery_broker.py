@@ -153,7 +153,7 @@ def report_idle(options: argparse.Namespace) -> None:
             for seconds in SETTLE_SECONDS, IDLE_SECONDS:
                 time.sleep(seconds)
                 cluster.ready()
-                indexes.append(cluster._session.index)
+                indexes.append(cluster._session.core.index)
             count = indexes[1] - indexes[0]
             print(f"{count} log entries in {IDLE_SECONDS} s with {WORKERS} idle workers", *flags)
 

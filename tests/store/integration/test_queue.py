@@ -651,10 +651,10 @@ async def test_idle_take_writes_nothing_and_reports_an_outage(
     other, stop = await lab.cluster.open("other", Queue), asyncio.Event()
     waiting = asyncio.create_task(jobs.take(also=[other], stop=stop))
     await jobs.count()
-    index = lab.cluster._session.index
+    index = lab.cluster._session.core.index
     for timeout in 0, 1, 1:
         assert await jobs.take(also=[other], timeout=timeout) == []
-    assert lab.cluster._session.index == index
+    assert lab.cluster._session.core.index == index
     lab.members[1].kill()
     for timeout in 0, 1:
         with pytest.raises(Unavailable):

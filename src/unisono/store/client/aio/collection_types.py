@@ -46,10 +46,7 @@ class Set(Generic[K]):
 
     def discard(self, member: K) -> Call[bool]:
         """Remove `member`, and return True if it was present."""
-        call: Call[bool] = self._session.write(
-            self._destination, "discard", (self._encode(member),)
-        )
-        return call
+        return self._session.write(self._destination, "discard", (self._encode(member),))
 
     def clear(self) -> Call[None]:
         """Atomically remove all elements."""
@@ -57,10 +54,7 @@ class Set(Generic[K]):
 
     def contains(self, member: K) -> Call[bool]:
         """Return True if `member` is in the set."""
-        call: Call[bool] = self._session.read(
-            "Set", self._name, "contains", (self._encode(member),)
-        )
-        return call
+        return self._session.read("Set", self._name, "contains", (self._encode(member),))
 
     def count(self) -> Call[int]:
         """Return the number of elements."""

@@ -41,10 +41,6 @@ class Event:
         for waiter, loop in self._waiters.copy().items():
             call_on(loop, waiter.set)
 
-    def clear(self) -> None:
-        """Reset the flag."""
-        self._is_set = False
-
     async def wait(self, seconds: float | None = None) -> bool:
         """Wait until the flag is set. Return False if `seconds` pass first."""
         self._waiters[waiter := asyncio.Event()] = asyncio.get_running_loop()

@@ -100,11 +100,6 @@ class Session(Driver):
         return self.core.roster.cluster_id
 
     @property
-    def index(self) -> int:
-        """The highest log index that a reply has reflected."""
-        return self.core.index
-
-    @property
     def lease_seconds(self) -> float:
         """The length of the session's lease."""
         return self.core.writer.lease_seconds
@@ -207,31 +202,19 @@ class Session(Driver):
         *,
         alone: bool = False,
         lease: int = 0,
-        is_fenced: bool = True,
         keeps_lease: bool = False,
         batch_max: int = COMMANDS_PER_BATCH_MAX,
         window: int = 0,
-        waits: bool = False,
-        timeout: float | None = None,
-        stop: StopFlag | None = None,
+        **options: Any,
     ) -> Call[Any]:
         """Execute a command at most once, after all earlier ones, and return `convert(result)`.
 
         With `lease`, it runs in that session or raises LeaseLost. With `keeps_lease`, the session
-        in which it runs is renewed from then on.
+        in which it runs is renewed from then on. `options` are those of `write`.
         """
         name, batch_max = encode_name(name), 1 if alone else batch_max
         to = WriteDestination(kind, name, lease, (), batch_max, keeps_lease, window)
-        return self.write(
-            to,
-            command,
-            arguments,
-            convert,
-            is_fenced=is_fenced,
-            waits=waits,
-            timeout=timeout,
-            stop=stop,
-        )
+        return self.write(to, command, arguments, convert, **options)
 
     def write(
         self,
@@ -327,9 +310,7 @@ class Session(Driver):
 
     # -- leases ------------------------------------------------------------------------------------
 
-    async def hold(
-        self, on_loss: Callable[[str], object] | None = None, *, key: object = None, **options: Any
-    ) -> Hold:
+    async def hold(self, **options: Any) -> Hold:
         """Open the session if necessary, and keep it renewed until the hold is released.
 
         `options` are those of `until`.
@@ -337,16 +318,14 @@ class Session(Driver):
         writer = self.core.writer
         while not (writer.has_session and (state := writer.session)):
             await self.until(lambda: writer.has_session, needs_session=True, **options)
-        return self.hold_lease(state, on_loss, key)
+        return self.hold_lease(state)
 
-    def hold_lease(
-        self, state: LeaseState, on_loss: Callable[[str], object] | None = None, key: object = None
-    ) -> Hold:
+    def hold_lease(self, state: LeaseState) -> Hold:
         """Keep any lease renewed until the hold is released."""
         with self.mutex:
             if self.is_closed:
                 self._raise(UsageError(CLOSED))
-            hold = Hold(self._core.keeper, state, on_loss, key)
+            hold = Hold(self._core.keeper, state, on_loss=None, key=None)
             try:
                 self.step(hold.keeper.add, hold)
             except BaseException:

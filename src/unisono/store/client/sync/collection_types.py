@@ -46,8 +46,7 @@ class Set(Generic[K]):
 
     def discard(self, member: K) -> bool:
         """Remove `member`, and return True if it was present."""
-        call: bool = self._session.write(self._destination, "discard", (self._encode(member),))
-        return call
+        return self._session.write(self._destination, "discard", (self._encode(member),))
 
     def clear(self) -> None:
         """Atomically remove all elements."""
@@ -55,8 +54,7 @@ class Set(Generic[K]):
 
     def contains(self, member: K) -> bool:
         """Return True if `member` is in the set."""
-        call: bool = self._session.read("Set", self._name, "contains", (self._encode(member),))
-        return call
+        return self._session.read("Set", self._name, "contains", (self._encode(member),))
 
     def count(self) -> int:
         """Return the number of elements."""

@@ -794,10 +794,8 @@ def _check_count(argument: str, count: object) -> int:
     return int(count)
 
 
-def _check_seconds(argument: str, value: object, *, may_be_zero: bool = True) -> float | None:
-    """Return a duration or None. Raises UsageError if it is neither."""
-    if value is None:
-        return None
+def _check_seconds(argument: str, value: object, *, may_be_zero: bool = True) -> float:
+    """Return a duration in seconds. Raises UsageError if `value` is not one."""
     value = to_seconds(value)
     if isinstance(value, int | float) and (value > 0 or (may_be_zero and value == 0)):
         return min(value, limits.TTL_SECONDS_MAX)
