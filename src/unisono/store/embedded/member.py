@@ -74,19 +74,14 @@ class RingMember:
     """A ring member in the running loop. Call `start`, await `formed`, then use its `server`."""
 
     def __init__(
-        self,
-        settings: Settings,
-        *,
-        log: MemberLog,
-        key_store: KeyStore | None = None,
-        clock: Callable[[], int] = time.monotonic_ns,
+        self, settings: Settings, *, log: MemberLog, key_store: KeyStore | None = None
     ) -> None:
         self._settings = settings
         self._log = log
         log.peers = {node.node_id: node.name for node in settings.nodes}
         self._loop = loop = asyncio.get_running_loop()
         self._created_at = time.monotonic()
-        self._observer = ObserverDriver(settings.node_id, clock, self.fail)
+        self._observer = ObserverDriver(settings.node_id, time.monotonic_ns, self.fail)
         self._on_log = self._observer.tap(self._write_log)
         self.clients = Clients()
         self._server = LocalServer(self, self.clients, log_events=self._on_log)
@@ -107,7 +102,7 @@ class RingMember:
             get_status=self._status_report,
             on_log=self._on_log,
             on_failure=self.fail,
-            clock=clock,
+            clock=time.monotonic_ns,
             has_external_clients=False,
         )
         self.direct: DirectChannels | None = None

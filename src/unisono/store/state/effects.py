@@ -5,7 +5,6 @@ entry has been executed. They are not replicated, so a member may skip them by a
 """
 
 from collections.abc import Hashable
-from typing import TypeAlias
 
 from msgspec import Struct
 
@@ -13,41 +12,41 @@ from unisono.store.state.lease_records import LeaseRecord, Outcome
 from unisono.store.state.operations import ClientWrite
 
 
-class _Effect(Struct, frozen=True, gc=False):
-    pass
+class Effect(Struct, frozen=True, gc=False):
+    """Something that the member has to act on."""
 
 
-class Wake(_Effect, frozen=True):
+class Wake(Effect, frozen=True):
     """Wake the queries that wait for a topic. That of an object is its name."""
 
     topic: Hashable
 
 
-class TimersChanged(_Effect, frozen=True):
+class TimersChanged(Effect, frozen=True):
     """An object that has timers, or had some, has been changed or deleted."""
 
     name: bytes
 
 
-class LeaseRenewed(_Effect, frozen=True):
+class LeaseRenewed(Effect, frozen=True):
     """A lease has been created or renewed."""
 
     lease: LeaseRecord
 
 
-class LeaseAttached(_Effect, frozen=True):
+class LeaseAttached(Effect, frozen=True):
     """A lease has a new entry in its `holdings`."""
 
     lease: LeaseRecord
 
 
-class LeaseEnded(_Effect, frozen=True):
+class LeaseEnded(Effect, frozen=True):
     """A lease has ended. Later entries may have to remove some of its holdings."""
 
     lease: LeaseRecord
 
 
-class SessionAbandoned(_Effect, frozen=True):
+class SessionAbandoned(Effect, frozen=True):
     """The members have ended a session that its client has not closed."""
 
     session: LeaseRecord
@@ -57,37 +56,23 @@ class SessionAbandoned(_Effect, frozen=True):
     """The result of `Catalog.describe_holdings` before they were removed."""
 
 
-class CommandDenied(_Effect, frozen=True):
+class CommandDenied(Effect, frozen=True):
     """A client lacks the permission for a command that concerns a lease."""
 
     session: LeaseRecord
     problem: str
 
 
-class ClientRevoked(_Effect, frozen=True):
+class ClientRevoked(Effect, frozen=True):
     """The list of revoked credentials may have grown."""
 
 
-class ViewApplied(_Effect, frozen=True):
+class ViewApplied(Effect, frozen=True):
     """A view has begun, and perhaps a lock delay."""
 
 
-class StateReplaced(_Effect, frozen=True):
+class StateReplaced(Effect, frozen=True):
     """A snapshot has replaced the catalog's state, so anything may have changed."""
-
-
-Effect: TypeAlias = (
-    Wake
-    | TimersChanged
-    | LeaseRenewed
-    | LeaseAttached
-    | LeaseEnded
-    | SessionAbandoned
-    | CommandDenied
-    | ClientRevoked
-    | ViewApplied
-    | StateReplaced
-)
 
 
 class Applied(Struct, gc=False):

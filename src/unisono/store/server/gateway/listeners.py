@@ -50,7 +50,6 @@ from unisono.replication.interfaces import FilesLost
 from unisono.store.server.certificates import Authority, name_serial
 from unisono.store.server.clients import Principal, ServeOptions, name_certificate
 from unisono.store.server.gateway import budget
-from unisono.store.server.gateway.host import Host
 from unisono.store.server.gateway.local import Accepting, UnixDoor
 from unisono.store.server.gateway.server import Gateway
 from unisono.store.server.keyring import OWN_AUTHORITY, Keyring, KeyUser, refuse_old_list
@@ -356,14 +355,14 @@ class Handshakes:
         self,
         choose_context: Callable[[socket.socket], ssl.SSLContext],
         on_authenticated: Callable[[Socket, TlsStream, str], object],
-        host: Host[Any],
+        gateway: Gateway,
         count_max: int,
     ) -> None:
         """`on_authenticated` receives each stream, its TLS session and the peer's address."""
         self.choose_context = choose_context
         self.on_authenticated = on_authenticated
-        self.counters, self.audit = host.counters, host.member.audit
-        self.client_expiry = host.member.client_expiry
+        self.counters, self.audit = gateway.counters, gateway.member.audit
+        self.client_expiry = gateway.member.client_expiry
         self.budget = Budget(budget.HANDSHAKE_SHARE, Demand(), is_lifo=True)
         self.connected: Lobby[_Handshake] = Lobby(count_max)
         self.begun: Lobby[_Handshake] = Lobby(budget.BEGUN_HANDSHAKES_MAX)

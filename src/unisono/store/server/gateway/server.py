@@ -107,21 +107,11 @@ class Gateway:
             return error.code, str(error)
         return CsError.TRY_AGAIN, _STOPPING
 
-    @property
-    def cluster_id(self) -> bytes:
-        """The random ID of the cluster. It is empty until the cluster has been created."""
-        configuration = self.member.driver.core.state.executor.configuration
-        return configuration.cluster if configuration else b""
-
-    def _describe_lineage(self) -> tuple[int, bytes, bool]:
-        if configuration := self.member.driver.core.state.executor.configuration:
-            return len(configuration.voters), configuration.predecessor, configuration.is_restored
-        return 0, b"", False
-
     def _encode_status(self) -> bytes:
         member = self.member
         problem = member.explain_unavailability()
         lacks_majority = member.lacks_majority or member.error is not None
+        configuration = member.driver.core.state.executor.configuration
         kind = messages.LeaseStatus if member.catalog.level >= READ_LEASE_LEVEL else messages.Status
         status = kind(
             member.node_id,
@@ -130,10 +120,12 @@ class Gateway:
             lacks_majority,
             member.settings.cluster_name,
             member.settings.namespace,
-            self.cluster_id,
+            configuration.cluster if configuration else b"",
             member.lease_seconds,
             self.is_stopping,
-            *self._describe_lineage(),
+            len(configuration.voters) if configuration else 0,
+            configuration.predecessor if configuration else b"",
+            configuration.is_restored if configuration else False,
             member.driver.core.is_primary,
         )
         return messages.encode_frame(status)
