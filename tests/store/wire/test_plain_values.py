@@ -14,7 +14,7 @@ from msgspec import msgpack
 from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError, WireError
 from unisono.store.limits import PLAIN_DEPTH_MAX
-from unisono.store.wire.plain_values import DECODED_DEPTH_MAX, copy_plain, decode, encode, pack
+from unisono.store.wire.plain_values import DECODED_DEPTH_MAX, decode, encode, pack
 
 ATOMS = (
     st.none()
@@ -46,7 +46,6 @@ def exactly(value: Any) -> Any:
 @given(VALUES)
 def test_values_round_trip_exactly(value: Any) -> None:
     assert exactly(decode(encode(pack(value)))) == exactly(value)
-    assert exactly(copy_plain(value)) == exactly(value)
 
 
 @in_one_test(
@@ -88,9 +87,8 @@ for _ in range(PLAIN_DEPTH_MAX):
     ],
 )
 def test_unsupported_values_are_rejected(value: Any, text: str) -> None:
-    for attempt in (pack, copy_plain):
-        with pytest.raises(UsageError, match=text):
-            attempt(value)
+    with pytest.raises(UsageError, match=text):
+        pack(value)
 
 
 def test_integers_may_exceed_the_decimal_conversion_limit() -> None:

@@ -90,7 +90,7 @@ from unisono.store.wire.payloads import (
     split_run,
 )
 from unisono.store.wire.permissions import WRITES_NOTHING, show_name
-from unisono.store.wire.plain_values import copy_plain
+from unisono.store.wire.plain_values import pack
 
 FORMAT: Final = 2
 # The first byte of the snapshot records that are not an object's.
@@ -623,8 +623,9 @@ class Catalog:
         if target is None:
             raise UsageError(f"there is no object named {name!r}")
         contents = target.state.export()
-        is_lazy = isinstance(contents, Iterator)
-        return copy_plain([*contents] if is_lazy else contents, limits.PLAIN_DEPTH_MAX + 2)
+        contents = [*contents] if isinstance(contents, Iterator) else contents
+        pack(contents, limits.PLAIN_DEPTH_MAX + 2)  # raises if a value is nested too deeply
+        return contents
 
     # -- snapshots ---------------------------------------------------------------------------------
 

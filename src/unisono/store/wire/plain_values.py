@@ -71,27 +71,6 @@ to_exact_str: Final = str.__str__
 # -- Encoding --------------------------------------------------------------------------------------
 
 
-def copy_plain(value: Any, depth: int = PLAIN_DEPTH_MAX) -> Any:
-    """Return a deep copy made of built-in types. Raises UsageError if `value` is not plain."""
-    if type(value) in ATOMS:
-        return value
-    if type(value) in RICH_SCALARS:
-        return copy_scalar(value)
-    if isinstance(value, str):
-        return to_exact_str(value)
-    check_container(value, depth)
-    depth -= 1
-    if isinstance(value, dict):
-        if not are_atom_types(map(type, value)):
-            return {copy_plain(key, depth): copy_plain(each, depth) for key, each in value.items()}
-        return {
-            key: each if type(each) in ATOMS else copy_plain(each, depth)
-            for key, each in value.items()
-        }
-    items = [each if type(each) in ATOMS else copy_plain(each, depth) for each in value]
-    return tuple(items) if type(value) is tuple else items
-
-
 def pack(value: Any, depth: int = PLAIN_DEPTH_MAX) -> Any:
     """Return a deep copy for `encode`, with tuples marked. Raises UsageError if it is not plain."""
     if type(value) in ATOMS:
@@ -311,11 +290,6 @@ def decode_scalar(code: int, data: bytes) -> Any:
     except (ArithmeticError, StructError, UsageError):
         pass
     raise ValueError(f"malformed value of extension type {code}")
-
-
-def copy_scalar(value: Any) -> Any:
-    """Return the value as another replica would receive it."""
-    return decode_scalar(*encode_scalar(value))
 
 
 # -- The cost of decoding untrusted input ----------------------------------------------------------
