@@ -121,29 +121,21 @@ class LogAdmin:
         """Return the state of the cluster as this member sees it, even without a majority."""
         return replace(await observe(self._driver), waits=list_waits(self._driver))
 
-    async def add_member(
-        self, name: str, *, timeout: float | None = TIMEOUT_SECONDS
-    ) -> StoreStatus:
+    async def add_member(self, name: str, *, timeout: float | None) -> StoreStatus:
         """Make a running member a voter, as soon as it has caught up."""
         return await change_voters(self._driver, Reconfiguration(add=(name,)), timeout)
 
-    async def remove_member(
-        self, name: str, *, timeout: float | None = TIMEOUT_SECONDS
-    ) -> StoreStatus:
+    async def remove_member(self, name: str, *, timeout: float | None) -> StoreStatus:
         """Take away a member's vote, so that it can be switched off."""
         return await change_voters(self._driver, Reconfiguration(remove=(name,)), timeout)
 
-    async def replace_member(
-        self, old: str, new: str, *, timeout: float | None = TIMEOUT_SECONDS
-    ) -> StoreStatus:
+    async def replace_member(self, old: str, new: str, *, timeout: float | None) -> StoreStatus:
         """Atomically remove one voter and add another."""
         return await change_voters(
             self._driver, Reconfiguration(add=(new,), remove=(old,)), timeout
         )
 
-    async def move_primary(
-        self, name: str, *, timeout: float | None = TIMEOUT_SECONDS
-    ) -> StoreStatus:
+    async def move_primary(self, name: str, *, timeout: float | None) -> StoreStatus:
         """Make a voter the primary, as soon as it has caught up."""
         async with time_limit(self._driver, timeout, "move the primary"):
             await move_primary(self._driver, name)

@@ -115,11 +115,7 @@ class StoreAdmin(LogAdmin):
         return await self.status()
 
     async def objects(
-        self,
-        start: bytes = b"",
-        prefixes: tuple[bytes, ...] = (b"",),
-        *,
-        timeout: float | None = TIMEOUT_SECONDS,
+        self, start: bytes, prefixes: tuple[bytes, ...] = (b"",), *, timeout: float | None
     ) -> ObjectPage:
         """Return a page of the objects whose names have one of `prefixes`, sorted by name."""
         catalog = await self._read_catalog(timeout)
@@ -130,9 +126,7 @@ class StoreAdmin(LogAdmin):
         catalog = await self._read_catalog(timeout)
         return MemoryQuota(catalog.used_bytes, catalog.quota_bytes)
 
-    async def set_quota(
-        self, bytes_max: int, *, timeout: float | None = TIMEOUT_SECONDS
-    ) -> MemoryQuota:
+    async def set_quota(self, bytes_max: int, *, timeout: float | None) -> MemoryQuota:
         """Change the cluster's memory quota, which is stored with the objects."""
         low, high = limits.QUOTA_BYTES_MIN, limits.QUOTA_BYTES_MAX
         if type(bytes_max) is not int or not low <= bytes_max <= high:
