@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from unisono._base.errors import ConnectionLost, CsError, Unavailable, UnisonoError, WireError
 from unisono._base.event import event
+from unisono._base.ids import MS, SECOND
 from unisono._os.command import EXIT_FAILED, EXIT_UNHEALTHY, CommandParser, report_error
 from unisono._os.process_identity import boot_id, start_ticks
 from unisono.ais.paths import ais_status_endpoint
@@ -57,8 +58,6 @@ from unisono.store.commands.client_command import add_location, check_url, find_
 _MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun",
                   "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")  # fmt: skip
 _UNPRINTABLE: Final = dict.fromkeys((*range(32), *range(127, 160)), "?")
-_NANOS_PER_SECOND: Final = 1_000_000_000
-_NANOS_PER_MILLISECOND: Final = 1_000_000
 _SECONDS_MAX: Final = 1 << 33
 _EXPORT_MODE: Final = 0o600
 STATE_DIRECTORIES: Final = {
@@ -187,7 +186,7 @@ def newest_dump(directory: Path, hint: str) -> Path:
     dump = max(_dump_names(directory), default="")
     with suppress(OSError):
         for save in list_saves(directory / SUBDIRECTORY)[-1:]:
-            if dump < dump_prefix(save.unix_ms * _NANOS_PER_MILLISECOND):
+            if dump < dump_prefix(save.unix_ms * MS):
                 return directory / SUBDIRECTORY / save.name
     if dump:
         return directory / dump
@@ -258,12 +257,12 @@ def describe(entry: Entry) -> str:
 
 
 def _format_timestamp(when_ns: int) -> str:
-    seconds, nanos = divmod(when_ns, _NANOS_PER_SECOND)
+    seconds, nanos = divmod(when_ns, SECOND)
     if not 0 <= seconds < _SECONDS_MAX:
         return "??? ?? ??:??:??.???"
     when = time.localtime(seconds)
     clock = f"{when.tm_hour:02d}:{when.tm_min:02d}:{when.tm_sec:02d}"
-    millis = nanos // _NANOS_PER_MILLISECOND
+    millis = nanos // MS
     return f"{_MONTHS[when.tm_mon - 1]} {when.tm_mday:02d} {clock}.{millis:03d}"
 
 

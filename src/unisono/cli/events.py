@@ -24,7 +24,7 @@ MERGE_SECONDS: Final = 10.0
 STALE_MS: Final = 4_000
 STALE_MS_PER_NODE: Final = 100
 """Together, the age from which a peer's report is stale. Larger clusters report less often."""
-_LINK_KINDS: Final = frozenset(
+LINK_KINDS: Final = frozenset(
     (Kind.NO_CONTACT, Kind.LINK_DOWN, Kind.ONE_WAY, Kind.LATENCY, Kind.LOSS, Kind.MTU)
 )
 
@@ -91,9 +91,14 @@ def without_short_pauses(events: Iterable[Event]) -> list[Event]:
 
 def format_event(event: Event, now: float) -> tuple[str, str]:
     """Return the time of an event, with the date unless it is today, and its description."""
-    at = time.localtime(event.time)
-    pattern = "%H:%M:%S" if at[:3] == time.localtime(now)[:3] else "%b %d %H:%M:%S"
-    return time.strftime(pattern, at), event.text + (f" ({event.extent})" if event.extent else "")
+    extent = f" ({event.extent})" if event.extent else ""
+    return format_time(event.time, now), event.text + extent
+
+
+def format_time(at: float, now: float) -> str:
+    """Return the local time of day, with the date unless it is today."""
+    is_today = time.localtime(at)[:3] == time.localtime(now)[:3]
+    return time.strftime("%H:%M:%S" if is_today else "%b %d %H:%M:%S", time.localtime(at))
 
 
 def _group_concurrent(incidents: Iterable[IncidentStatus]) -> list[list[IncidentStatus]]:
@@ -118,7 +123,7 @@ def _group_by_node(
     groups: defaultdict[int | None, list[IncidentStatus]] = defaultdict(list)
     for incident in incidents:
         node = incident["node"]
-        if node and incident["kind"] in _LINK_KINDS:
+        if node and incident["kind"] in LINK_KINDS:
             node = max(node, incident["reporter"], key=lambda end: (ends[end], end != local, end))
         groups[node].append(incident)
     yield from groups.items()
@@ -159,7 +164,7 @@ def _describe(
     if node is None:
         return detail
     others = {end for item in reports for end in (item["node"], item["reporter"]) if end} - {node}
-    if others and lead["kind"] in _LINK_KINDS:
+    if others and lead["kind"] in LINK_KINDS:
         return f"{names.short(node)} to {names.join(others)}: {detail}"
     return f"{names.short(node)}: {detail}"
 

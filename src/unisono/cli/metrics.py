@@ -11,7 +11,7 @@ import os
 import signal
 import sys
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, closing
 from pathlib import Path
 from typing import Final, TypeAlias
 
@@ -19,7 +19,7 @@ from unisono._base.errors import ClusterError, ConnectionLost, CsError, UnisonoE
 from unisono._daemon.http_server import Server
 from unisono._daemon.metrics import Measured
 from unisono._daemon.scrape import MISSING_DEPENDENCY, PATH, serve_scrapes
-from unisono._os.command import EXIT_FAILED, CommandParser, printable
+from unisono._os.command import EXIT_FAILED, CommandParser, printable, report_error
 from unisono._os.linux.listen_socket import Listener
 from unisono._os.linux.notify import Notifier
 from unisono.cli.target import Target, add_target, report_absence
@@ -79,8 +79,7 @@ def run(arguments: Sequence[str]) -> int:
     try:
         import prometheus_client  # noqa: F401  this is the question: is it there?
     except ImportError:
-        _log(MISSING_DEPENDENCY)
-        return EXIT_FAILED
+        return report_error("metrics", MISSING_DEPENDENCY)
     if options.fenced and (options.url or options.namespace):
         parser().error("--fenced takes only --instance, not the location of a member")
     try:
@@ -91,13 +90,10 @@ def run(arguments: Sequence[str]) -> int:
         if listener is None:
             return asyncio.run(_print_once(target, is_fenced=options.fenced))
     except UnisonoError as error:
-        _log(str(error))
-        return EXIT_FAILED
+        return report_error("metrics", error)
     target.timeout = min(target.timeout, MEMBER_TIMEOUT_SECONDS)
-    try:
+    with closing(listener):
         asyncio.run(_serve(target, listener, is_fenced=options.fenced))
-    finally:
-        listener.close()
     return 0
 
 
@@ -109,7 +105,7 @@ async def _print_once(target: Target, *, is_fenced: bool) -> int:
     from unisono._daemon.exposition import expose
 
     async with aclosing(target), asyncio.TaskGroup() as tasks:
-        exporter = Exporter(target, tasks, _log, is_fenced=is_fenced)
+        exporter = Exporter(target, tasks, is_fenced=is_fenced)
         measured = await exporter.get()
     sys.stdout.write(expose(measured)[0].decode())
     return EXIT_FAILED if reports_outage(measured) else 0
@@ -133,7 +129,7 @@ async def _serve(target: Target, listener: Listener, *, is_fenced: bool) -> None
         loop.add_signal_handler(number, stop.set)
     notifier = Notifier(os.environ)
     async with aclosing(target), asyncio.TaskGroup() as tasks:
-        exporter = Exporter(target, tasks, _log, is_fenced=is_fenced)
+        exporter = Exporter(target, tasks, is_fenced=is_fenced)
 
         async def page(accept: str) -> tuple[bytes, str]:
             return expose(await exporter.get(), accept)
@@ -150,20 +146,12 @@ async def _serve(target: Target, listener: Listener, *, is_fenced: bool) -> None
 class Exporter:
     """The combined metrics of a daemon and a member, each of which can fail by itself."""
 
-    def __init__(
-        self,
-        target: Target,
-        tasks: asyncio.TaskGroup,
-        log: Callable[[str], None],
-        *,
-        is_fenced: bool,
-    ) -> None:
+    def __init__(self, target: Target, tasks: asyncio.TaskGroup, *, is_fenced: bool) -> None:
         self._target = target
-        self._log = log
         self._is_fenced = is_fenced
         measure = measure_fenced if is_fenced else self._measure_daemon
-        self._daemon = StatusCache(target.instance, tasks, log, measure)
-        self._member = StatusCache(None, tasks, log, self._measure_member)
+        self._daemon = StatusCache(target.instance, tasks, _log, measure)
+        self._member = StatusCache(None, tasks, _log, self._measure_member)
         self._is_member_down = False
 
     async def get(self) -> list[Measured]:
@@ -186,7 +174,7 @@ class Exporter:
             return []
         if self._is_member_down != bool(reading.error):
             self._is_member_down = bool(reading.error)
-            self._log(printable(reading.error) or "the member is responding again")
+            _log(printable(reading.error) or "the member is responding again")
         if self._target.is_optional(reading):
             return []
         ring = measure_status(reading.ring or {}) if reading.has_answer else measure_down()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import json
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -184,7 +184,7 @@ def _describe_incidents(status: Status) -> Iterator[str]:
 def _describe_groups_and_rates(status: Status) -> Iterator[str]:
     yield "groups"
     for name, members in status.get("groups", {}).items():
-        member_list = _join_or_none(f"{member['node']}:{member['pid']}" for member in members)
+        member_list = " ".join(f"{member['node']}:{member['pid']}" for member in members) or "none"
         yield f"  {printable(name):<24} {len(members):>3}  {member_list}"
     if omitted := status.get("groups_left_out"):
         yield f"  and {omitted} more; run `unisono corosync cpgtool` to list all"
@@ -202,10 +202,6 @@ def _format_members(status: Status, names: Names) -> str:
     has_corosync = any(item["software"] == "corosync" for item in status.get("releases", ()))
     kind = "with Corosync members" if has_corosync else "all Unisono"
     return f"{len(members)} nodes: {', '.join(map(names.short, members))} ({kind})"
-
-
-def _join_or_none(values: Iterable[object]) -> str:
-    return " ".join(map(str, values)) or "none"
 
 
 def _watch(target: Target, options: argparse.Namespace) -> int:

@@ -14,12 +14,12 @@ from msgspec import msgpack
 
 from unisono._base.errors import PermissionDenied, Unavailable, UnisonoError, UsageError
 from unisono._daemon.instance import Instance
-from unisono._os.command import between, report_error
+from unisono._os.command import report_error
 from unisono.engine.client.discovery import is_listening, libqb_endpoint, stream_endpoint
 from unisono.engine.client.instance import find_instance
 from unisono.engine.commands.local_config import state_directory
 from unisono.store.client.url import DefaultTimeout, Url, private_socket
-from unisono.store.commands.client_command import add_location, connect, find_outage, find_url
+from unisono.store.commands import client_command
 from unisono.store.server.admin.overview import Overview, decode_overview
 from unisono.store.wire.addresses import UNIX, is_tcp
 
@@ -53,14 +53,8 @@ class Reading(NamedTuple):
 def add_target(parser: argparse.ArgumentParser) -> None:
     """Add the options from which a `Target` is created."""
     group = parser.add_argument_group("connection")
-    add_location(group)
-    group.add_argument(
-        "--timeout",
-        type=between(0.1, 86_400.0, float),
-        default=DefaultTimeout(TIMEOUT_SECONDS),
-        metavar="SECONDS",
-        help=f"how long to wait for a member (default: {TIMEOUT_SECONDS:g})",
-    )
+    client_command.add_location(group)
+    client_command.add_timeout(group, DefaultTimeout(TIMEOUT_SECONDS), "a member")
 
 
 def report_absence(command: str, url: Url) -> None:
@@ -79,7 +73,7 @@ class Target:
 
     def __init__(self, options: argparse.Namespace) -> None:
         """Apply the options. Raises UsageError if they are invalid."""
-        self.url = find_url(options)
+        self.url = client_command.find_url(options)
         self.instance = self.url.instance if self.url.has_daemon else find_instance(None)
         self.is_named = not self.url.has_daemon
         """Whether the user has named a member, which makes this host's daemons irrelevant."""
@@ -126,7 +120,10 @@ class Target:
             async with asyncio.timeout(self.timeout):
                 return await self._ask(needs_ring=needs_ring, diagnosis=diagnosis)
         except (UnisonoError, OSError) as error:
-            reason, outage = str(error), find_outage(self._client, error) if self._client else None
+            reason, outage = (
+                str(error),
+                client_command.find_outage(self._client, error) if self._client else None,
+            )
             if self._client and not reason:
                 session = self._client._session
                 reason = session.explain_unavailability() or f"{session.address}: no answer"
@@ -139,7 +136,7 @@ class Target:
     async def _ask(self, *, needs_ring: bool, diagnosis: bool) -> Reading:
         if self._client is None:
             logging.getLogger("unisono").addHandler(_SILENCE)  # the reading gives the reason
-            self._client = connect(self._options, timeout=None)
+            self._client = client_command.connect(self._options, timeout=None)
         session = self._client._session
         is_local = not any(map(is_tcp, session.addresses))  # so that a failure is certain
         if is_local and (reason := await session.try_members()):

@@ -47,6 +47,7 @@ from unisono.replication.storage.records import storage_errors
 from unisono.store.client.url import DATA_DIR_VARIABLE
 from unisono.store.commands.client_command import (
     add_location,
+    add_timeout,
     check_url,
     find_outage,
     find_url,
@@ -255,13 +256,7 @@ def _add_arguments(verb: argparse.ArgumentParser, operands: list[str], options: 
             help="the new quota, in mebibytes",
         )
     if "timeout" in options:
-        verb.add_argument(
-            "--timeout",
-            type=between(0.1, 86_400.0, float),
-            default=TIMEOUT_SECONDS,
-            metavar="SECONDS",
-            help=f"how long to wait for the cluster (default: {TIMEOUT_SECONDS:g})",
-        )
+        add_timeout(verb, TIMEOUT_SECONDS, "the cluster")
 
 
 def _printable_text(argument: str) -> str:
@@ -321,7 +316,8 @@ def _show(options: Namespace) -> _Outcome:
         with progress_bar("Reading") as progress:
             text = to_json(offline.read_object(options.path, options.object, progress=progress))
     value = json.loads(text)
-    return _Outcome(value, [] if options.json else format_value(value))
+    lines = [] if options.json else json.dumps(value, indent=2, ensure_ascii=False).split("\n")
+    return _Outcome(value, lines)
 
 
 def _delete_object(options: Namespace) -> _Outcome:
@@ -623,11 +619,6 @@ def format_objects(objects: Sequence[ObjectInfo]) -> list[str]:
     """Return a table of the objects."""
     rows = [(each.name, each.type_name, f"{each.size:,}") for each in objects]
     return _format_table([("NAME", "TYPE", "BYTES"), *rows])
-
-
-def format_value(value: object) -> list[str]:
-    """Return the contents of an object as indented JSON that keeps non-ASCII text readable."""
-    return json.dumps(value, indent=2, ensure_ascii=False).split("\n")
 
 
 def _format_table(rows: Sequence[Sequence[object]]) -> list[str]:

@@ -13,7 +13,7 @@ from typing import Final
 
 from unisono._base.errors import UnisonoError
 from unisono._base.ids import MS
-from unisono._os.command import EXIT_FAILED, CommandParser, between
+from unisono._os.command import CommandParser, between, report_error
 from unisono.cli.demo.local_cluster import (
     ChildProcess,
     Daemon,
@@ -108,8 +108,7 @@ def run(arguments: Sequence[str]) -> int:
             print("\n".join(usage_hints(daemons)), flush=True)
             _supervise(daemons, services, lambda: False)
     except UnisonoError as error:
-        print(f"unisono dev run: {error}", file=sys.stderr)
-        return EXIT_FAILED
+        return report_error("dev run", error)
     return 0
 
 

@@ -12,6 +12,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from unisono.cli.doctor.report import Cause, Commands, Finding
+from unisono.cli.events import LINK_KINDS, format_time
 from unisono.engine.incidents import Kind
 
 if TYPE_CHECKING:
@@ -28,14 +29,6 @@ RECURRENCE_SECONDS_MAX: Final = 15.0
 ROW_AGE_MS_MAX: Final = 10_000
 """The age up to which a row shows that its node is reachable."""
 _RECURRING_KINDS: Final = (Kind.PAUSED, Kind.SHORT_PAUSE, Kind.LINK_DOWN, Kind.CLIENT_REFUSED)
-_LINK_KINDS: Final = (
-    Kind.NO_CONTACT,
-    Kind.LINK_DOWN,
-    Kind.ONE_WAY,
-    Kind.LATENCY,
-    Kind.LOSS,
-    Kind.MTU,
-)
 
 
 class Period(NamedTuple):
@@ -145,7 +138,7 @@ class Evidence:
             if self.now - last < min(interval, RECURRENCE_SECONDS_MAX) + 1:
                 end = None  # the next occurrence is not due yet
         reporter = incident["reporter"]
-        if end is None and incident["kind"] in _LINK_KINDS and reporter not in self.rows:
+        if end is None and incident["kind"] in LINK_KINDS and reporter not in self.rows:
             # A silent node cannot report the end. Its last report would backdate its own outage.
             matrix = self.status["diagnosis"]["matrix"]
             heard = [self.now - row["age_ms"] / 1_000 for row in matrix if row["node"] == reporter]
@@ -182,7 +175,7 @@ class Evidence:
         """Return the recent episodes of one link, or of all, between this node and `node`."""
         return [
             episode
-            for episode in self.recent(*_LINK_KINDS)
+            for episode in self.recent(*LINK_KINDS)
             if episode.pair == {self.me, node}
             and link in (None, episode.link)
             and (episode.period.is_ongoing or episode.kind != Kind.NO_CONTACT)
@@ -381,17 +374,13 @@ class Evidence:
         return Finding(text, remedy, cause, tuple(sorted(nodes)), period.start, end)
 
     def _describe(self, period: Period) -> str:
-        start = self._format_time(period.start)
+        start = format_time(period.start, self.now)
         if period.is_ongoing:
             return f"since {start}"
-        end = self._format_time(period.end)
+        end = format_time(period.end, self.now)
         ago = self.now - period.end
         ended = f"{ago:.0f} s ago" if ago < 120 else f"{ago / 60:.0f} min ago"
         return f"at {start}, {ended}" if start == end else f"{start} to {end}, ended {ended}"
-
-    def _format_time(self, at: float) -> str:
-        is_today = time.localtime(at)[:3] == time.localtime(self.now)[:3]
-        return time.strftime("%H:%M:%S" if is_today else "%b %d %H:%M:%S", time.localtime(at))
 
 
 def times(count: int) -> str:

@@ -10,16 +10,16 @@ import ipaddress
 import json
 import secrets
 import signal
-import sys
 import time
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from hmac import compare_digest
 from importlib.resources import files
 from typing import Any, Final
 
 from unisono._base.errors import UnisonoError
 from unisono._daemon.http_server import Handler, HttpError, Request, Response, Server
-from unisono._os.command import EXIT_FAILED, CommandParser
+from unisono._os.command import EXIT_FAILED, CommandParser, report_error
 from unisono._os.linux.listen_socket import UNIX, Listener
 from unisono.cli.events import Event
 from unisono.cli.target import Target, add_target, report_absence
@@ -83,13 +83,10 @@ def run(arguments: Sequence[str]) -> int:
         target = Target(options)
         listener = Listener(options.listen)
     except UnisonoError as error:
-        print(f"unisono view: {error}", file=sys.stderr)
-        return EXIT_FAILED
+        return report_error("view", error)
     report_absence("view", target.url)
-    try:
+    with closing(listener):
         asyncio.run(_serve(target, listener))
-    finally:
-        listener.close()
     return 0
 
 

@@ -68,14 +68,19 @@ def add_connection(parser: argparse.ArgumentParser, timeout: float = DEFAULT_TIM
     """Add the options that select the members, as well as `--timeout` and `--json`."""
     group = parser.add_argument_group("connection")
     add_location(group)
+    add_timeout(group, timeout, "a member and a majority")
+    parser.add_argument("--json", action="store_true", help="print JSON")
+
+
+def add_timeout(group: argparse._ActionsContainer, default: float, awaited: str) -> None:
+    """Add `--timeout`, whose help says that the command waits for `awaited`."""
     group.add_argument(
         "--timeout",
         type=between(0.1, 86_400.0, float),
-        default=timeout,
+        default=default,
         metavar="SECONDS",
-        help=f"how long to wait for a member and a majority (default: {timeout:g})",
+        help=f"how long to wait for {awaited} (default: {default:g})",
     )
-    parser.add_argument("--json", action="store_true", help="print JSON")
 
 
 def has_location(options: argparse.Namespace) -> bool:

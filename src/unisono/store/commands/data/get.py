@@ -58,9 +58,7 @@ async def _get(options: argparse.Namespace, call: Call) -> int:
 
 def _print_value(value: Any) -> None:
     """Print a value exactly, unless it could send control sequences to a terminal."""
-    if not isinstance(value, str | bytes):
-        print(common.format_value(value))
-    elif not sys.stdout.isatty():
+    if isinstance(value, str | bytes) and not sys.stdout.isatty():
         sys.stdout.buffer.write(value if isinstance(value, bytes) else f"{value}\n".encode())
     elif isinstance(value, str):
         print("\n".join(map(printable, value.split("\n"))))
