@@ -203,7 +203,6 @@ class OwnRing(Protocol):
 
     def create_host(self) -> Host:
         """Return a host that asks the ring member instead."""
-        ...
 
 
 def create_host(node: Node) -> Host:

@@ -33,24 +33,19 @@ class OrderedGroup(AbstractAsyncContextManager[object], Protocol):
     @property
     def name(self) -> bytes:
         """The name of the group."""
-        ...
 
     @property
     def me(self) -> GroupMember:
         """This process's identity in the group."""
-        ...
 
     async def send_many(self, payloads: Sequence[bytes], *, safe: bool = False) -> None:
         """Queue several messages in order."""
-        ...
 
     def batches(self) -> AsyncIterator[BatchEvent]:
         """Iterate over the group's events."""
-        ...
 
     def _open_direct(self, receiver: DirectReceiver) -> DirectChannel | None:
         """Open the channel through the daemon, which outlasts reconnections, if there is one."""
-        ...
 
 
 class DirectChannel(Protocol):
@@ -62,11 +57,9 @@ class DirectChannel(Protocol):
 
     def send(self, target: ProcessId, datagram: bytes) -> None:
         """Send up to `DIRECT_BYTES_MAX` bytes, or drop them. This never blocks or calls back."""
-        ...
 
     def close(self) -> None:
         """Stop calling the receiver."""
-        ...
 
 
 class DirectReceiver(Protocol):
@@ -74,11 +67,9 @@ class DirectReceiver(Protocol):
 
     def on_datagram(self, datagram: bytes | memoryview, sender: ProcessId) -> None:
         """Process a datagram, whose memory must not be reused. It is checked against the group."""
-        ...
 
     def on_batch_end(self) -> None:
         """Act on the datagrams so far, because no more are waiting."""
-        ...
 
 
 class PairedReplica(Protocol):
@@ -88,11 +79,9 @@ class PairedReplica(Protocol):
 
     def on_pair_changed(self) -> None:
         """Act on what `pair` has been told."""
-        ...
 
     def read(self, callback: CommitCallback) -> None:
         """Call `callback` once the current voters have answered."""
-        ...
 
 
 class RingUser(Protocol):
@@ -115,7 +104,6 @@ class Store(Protocol):
     @property
     def location(self) -> str:
         """Where the data is, for messages."""
-        ...
 
     async def open(self, load: Loader | None = None) -> Contents:
         """Lock and verify the store, creating it if necessary. Raises StorageError.
@@ -123,11 +111,9 @@ class Store(Protocol):
         `load` receives the contents before any file is changed, and may raise to refuse them.
         Their chunks and entries can then be read only once, and only during that call.
         """
-        ...
 
     async def watch(self) -> None:
         """Raise FilesLost once that happens, even if nothing is being written."""
-        ...
 
     async def reserve(self, space: Space) -> Volume | None:
         """Keep up to `space` from other programs, and measure the volume unless it is simulated.
@@ -135,7 +121,6 @@ class Store(Protocol):
         Raises:
             StorageError: If the volume cannot be measured.
         """
-        ...
 
     def begin_write(
         self, transaction: Transaction, done: Callable[[BaseException | None], object]
@@ -144,7 +129,6 @@ class Store(Protocol):
 
         The loop later calls `done` with the error, or None, unless the store is closed first.
         """
-        ...
 
     async def write(self, transaction: Transaction) -> None:
         """Make a transaction durable.
@@ -152,8 +136,6 @@ class Store(Protocol):
         Raises:
             StorageError: If that failed. The caller may try the same transaction again.
         """
-        ...
 
     async def close(self) -> None:
         """Wait for any write in progress and release the store. This is idempotent."""
-        ...

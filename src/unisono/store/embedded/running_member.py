@@ -107,19 +107,15 @@ class RunningMember(Protocol):
     @property
     def direct(self) -> DirectChannels:
         """The channels to the other members that bypass the ring."""
-        ...
 
     def connect(self) -> Connection:
         """Open a connection to the member. Raises ConnectionLost if it has stopped."""
-        ...
 
     def report_vote(self, vote: StoreVote) -> None:
         """Tell the health monitor whether the store can count on this member."""
-        ...
 
     async def stop(self) -> None:
         """Leave the ring and release all resources."""
-        ...
 
 
 Start: TypeAlias = Callable[[MemberSpec, float], Awaitable[RunningMember]]
