@@ -253,13 +253,13 @@ async def test_cancelled_caller_does_not_cancel_shared_query(
     monkeypatch.setattr(metrics, "QUERY_INTERVAL_SECONDS", math.inf)
     measured_up = measure_status({})
 
-    async def measure(_instance: Path | None) -> list[Measured]:
+    async def measure() -> list[Measured]:
         await asyncio.sleep(0)
         return list(measured_up)
 
     reported: list[str] = []
     async with asyncio.TaskGroup() as tasks:
-        cache = StatusCache(None, tasks, reported.append, measure)
+        cache = StatusCache(tasks, reported.append, measure)
         first, second = (tasks.create_task(cache.get()) for _ in range(2))
         await asyncio.sleep(0)
         first.cancel()
@@ -272,7 +272,7 @@ async def test_cancelled_caller_does_not_cancel_shared_query(
 async def test_queries_are_limited_to_ten_per_second() -> None:
     queries = 0
 
-    async def measure(_instance: Path | None) -> list[Measured]:
+    async def measure() -> list[Measured]:
         nonlocal queries
         queries += 1
         return []
@@ -280,7 +280,7 @@ async def test_queries_are_limited_to_ten_per_second() -> None:
     loop = asyncio.get_running_loop()
     start = loop.time()
     async with asyncio.TaskGroup() as tasks:
-        cache = StatusCache(None, tasks, print, measure)
+        cache = StatusCache(tasks, print, measure)
         for _ in range(60):
             await cache.get()
     assert 1 <= queries <= (loop.time() - start) * 10 + 1
@@ -290,7 +290,7 @@ async def test_expired_result_is_refreshed(tmp_path: Path, monkeypatch: pytest.M
     monkeypatch.setattr(metrics, "QUERY_INTERVAL_SECONDS", 0)
     reported: list[str] = []
     async with asyncio.TaskGroup() as tasks:
-        cache = StatusCache(tmp_path, tasks, reported.append)
+        cache = StatusCache(tasks, reported.append, lambda: metrics.measure_daemon(tmp_path))
         results = [await cache.get() for _ in range(3)]
     assert results == [measure_down()] * 3
     assert results[0] is not results[1]
@@ -301,7 +301,7 @@ async def test_emfile_is_reported_as_daemon_down(tmp_path: Path) -> None:
     reported: list[str] = []
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     async with asyncio.TaskGroup() as tasks:
-        cache = StatusCache(tmp_path, tasks, reported.append)
+        cache = StatusCache(tasks, reported.append, lambda: metrics.measure_daemon(tmp_path))
         resource.setrlimit(resource.RLIMIT_NOFILE, (3, limits[1]))
         try:
             assert await cache.get() == measure_down()
@@ -310,13 +310,12 @@ async def test_emfile_is_reported_as_daemon_down(tmp_path: Path) -> None:
     assert os.strerror(24) in reported[0]
 
 
-async def test_close_cancels_pending_query(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def never(_instance: Path) -> None:
+async def test_close_cancels_pending_query() -> None:
+    async def never() -> None:
         await asyncio.Event().wait()
 
-    monkeypatch.setattr(metrics, "measure_daemon", never)
     async with asyncio.timeout(SECONDS_MAX), asyncio.TaskGroup() as tasks:
-        cache = StatusCache(tmp_path, tasks, print)
+        cache = StatusCache(tasks, print, never)
         waiting = tasks.create_task(cache.get())
         await asyncio.sleep(0)
         await asyncio.sleep(0)

@@ -12,6 +12,7 @@ import signal
 import sys
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import aclosing, closing
+from functools import partial
 from pathlib import Path
 from typing import Final, TypeAlias
 
@@ -42,7 +43,7 @@ DAEMON_TIMEOUT_SECONDS: Final = 2
 """Time after which an unresponsive daemon is reported as down."""
 MEMBER_TIMEOUT_SECONDS: Final = 4.7
 """Time limit for a member, which may first wait 2 s for a commit and 2 s for a lagging peer."""
-Measure: TypeAlias = Callable[[Path | None], Awaitable[list[Measured]]]
+Measure: TypeAlias = Callable[[], Awaitable[list[Measured]]]
 """A function that fetches the metrics of the daemon in an instance directory."""
 
 
@@ -149,9 +150,9 @@ class Exporter:
     def __init__(self, target: Target, tasks: asyncio.TaskGroup, *, is_fenced: bool) -> None:
         self._target = target
         self._is_fenced = is_fenced
-        measure = measure_fenced if is_fenced else self._measure_daemon
-        self._daemon = StatusCache(target.instance, tasks, _log, measure)
-        self._member = StatusCache(None, tasks, _log, self._measure_member)
+        measure = partial(measure_fenced, target.instance) if is_fenced else self._measure_daemon
+        self._daemon = StatusCache(tasks, _log, measure)
+        self._member = StatusCache(tasks, _log, self._measure_member)
         self._is_member_down = False
 
     async def get(self) -> list[Measured]:
@@ -163,13 +164,13 @@ class Exporter:
         daemon, member = await asyncio.gather(self._daemon.get(), self._member.get())
         return [*daemon, *(each for each in member if each.family in STORE_FAMILIES)]
 
-    async def _measure_daemon(self, instance: Path | None) -> list[Measured]:
+    async def _measure_daemon(self) -> list[Measured]:
         try:
-            return await measure_daemon(instance)
+            return await measure_daemon(self._target.instance)
         except ConnectionLost as error:
             raise ConnectionLost(self._target.explain(error)) from error
 
-    async def _measure_member(self, _instance: Path | None) -> list[Measured]:
+    async def _measure_member(self) -> list[Measured]:
         if (reading := await self._target.read(diagnosis=False)) is None:
             return []
         if self._is_member_down != bool(reading.error):
@@ -193,28 +194,19 @@ class StatusCache:
     once when it starts and once when it ends.
     """
 
-    __slots__ = (
-        "_updated_at", "_instance", "_is_down", "_loop", "_measure", "_query", "_tasks",
-        "_log",
-    )  # fmt: skip
+    __slots__ = ("_is_down", "_log", "_loop", "_measure", "_query", "_tasks", "_updated_at")
 
     def __init__(
-        self,
-        instance: Path | None,
-        tasks: asyncio.TaskGroup,
-        log: Callable[[str], None],
-        measure: Measure | None = None,
+        self, tasks: asyncio.TaskGroup, log: Callable[[str], None], measure: Measure
     ) -> None:
         """Create an empty cache.
 
         Args:
-            instance: The daemon's instance directory, or None for the default.
             tasks: The task group in which to run queries.
             log: Called with a message when the daemon stops or resumes responding.
-            measure: The function that fetches the metrics. By default, unisonod is queried.
+            measure: The function that fetches the metrics.
         """
         self._measure = measure
-        self._instance = instance
         self._tasks = tasks
         self._log = log
         self._loop = asyncio.get_running_loop()
@@ -240,7 +232,7 @@ class StatusCache:
 
     async def _refresh(self) -> list[Measured]:
         try:
-            measured = await (self._measure or measure_daemon)(self._instance)
+            measured = await self._measure()
         except (UnisonoError, OSError) as error:  # OSError: out of file descriptors
             if not self._is_down:
                 self._log(f"cannot query the daemon: {error}")

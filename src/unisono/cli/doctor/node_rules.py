@@ -32,6 +32,7 @@ LATENCY_SPREAD_MAX: Final = 10
 """By what factor the round-trip times of equally overloaded nodes may differ."""
 SHUTDOWN_SECONDS: Final = 10.0
 """How long after announcing its shutdown a daemon may exit."""
+_SLOW_DISK_REMEDY: Final = "Check the disk and its load on that node: `iostat -x 1`, `dmesg`"
 _DISK_ERROR_REMEDY: Final = "Check the free space and the permissions of that directory"
 _PAUSE_REMEDY: Final = (
     "Look for what keeps the process from running on that node: CPU load or a CPU limit, swapping, "
@@ -110,22 +111,13 @@ def check_interfaces(evidence: Evidence) -> Iterator[Finding]:
 
 def check_disks(evidence: Evidence) -> Iterator[Finding]:
     """Report slow and failing writes to a state directory or a log."""
-    for node, group in evidence.by_node(Kind.SLOW_DISK):
-        yield evidence.finding(
-            Cause.SLOW_DISK,
-            [node],
-            span(group),
-            f"{evidence.name(node)} has a slow disk: {worst(group).detail}",
-            "Check the disk and its load on that node: `iostat -x 1`, `dmesg`",
-        )
-    for node, group in evidence.by_node(Kind.DISK_ERROR):
-        yield evidence.finding(
-            Cause.DISK_ERROR,
-            [node],
-            span(group),
-            f"{evidence.name(node)} cannot store its state: {worst(group).detail}",
-            _DISK_ERROR_REMEDY,
-        )
+    for kind, cause, problem, remedy in (
+        (Kind.SLOW_DISK, Cause.SLOW_DISK, "has a slow disk", _SLOW_DISK_REMEDY),
+        (Kind.DISK_ERROR, Cause.DISK_ERROR, "cannot store its state", _DISK_ERROR_REMEDY),
+    ):
+        for node, group in evidence.by_node(kind):
+            text = f"{evidence.name(node)} {problem}: {worst(group).detail}"
+            yield evidence.finding(cause, [node], span(group), text, remedy)
     daemon = evidence.status.get("daemon", {})
     for write in daemon.get("disk_writes", ()):
         if write["error"] not in ("", daemon.get("ring_seq_trouble")):  # the latter is an incident
