@@ -70,7 +70,7 @@ def test_absent_voter_and_lost_majority_are_reported() -> None:
             store = await read(node)
             assert ([each.lag for each in store.members], causes(store)) == ([0, 0, 0], [])
             assert store.commit_latency.samples > 0
-            assert store.primary == f"node{node._member.driver.core.view.primary[0]}"
+            assert store.primary == f"node{node._route.member.driver.core.view.primary[0]}"
         cluster.partition([1, 2], [3])
         await asyncio.sleep(20)
         panel = summarize_store(await read(nodes[0]))
@@ -89,7 +89,7 @@ def test_hung_disks_are_noticed_in_an_idle_cluster(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def hang(node: unisono.Cluster) -> None:
-        monkeypatch.setattr(node._member.driver._store, "begin_write", lambda *_: None)
+        monkeypatch.setattr(node._route.member.driver._store, "begin_write", lambda *_: None)
 
     async def work(*nodes: unisono.Cluster) -> None:
         hang(nodes[2])
@@ -110,7 +110,7 @@ def test_scrapes_share_their_work_which_does_not_grow_with_the_objects() -> None
         status = await node.admin.store_status()
         await asyncio.sleep(61)  # the recent latencies expire
         with cProfile.Profile() as profile:
-            summarize_member(node._member, status, (b"",))
+            summarize_member(node._route.member, status, (b"",))
         return sum(each.callcount for each in profile.getstats())
 
     async def work(node: unisono.Cluster) -> None:
@@ -119,7 +119,7 @@ def test_scrapes_share_their_work_which_does_not_grow_with_the_objects() -> None
             if number == monitoring.ROWS_MAX:
                 before = await count_calls(node)
         assert await count_calls(node) < before + 50
-        health = Health(node._member)
+        health = Health(node._route.member)
         task = asyncio.create_task(health.run())
         pages = await asyncio.gather(*(health.respond(Request("GET", "/metrics")) for _ in "abc"))
         task.cancel()
@@ -249,10 +249,10 @@ def test_queues_are_counted_exactly_and_listed_by_urgency(
         assert ([*store.queues], store.queue_count) == (["poison", "old", "a", "b"], 8)
         assert "dead-letters" in summarize_store(store).notes[0]
         assert [
-            *summarize_member(node._member, await node.admin.store_status(), (b"e",)).queues
+            *summarize_member(node._route.member, await node.admin.store_status(), (b"e",)).queues
         ] == ["e"]
 
-        catalog, copy = node._member.catalog, Catalog()
+        catalog, copy = node._route.member.catalog, Catalog()
         receiver = copy.begin_restore()
         for record in catalog.snapshot():
             receiver.add(record)

@@ -27,7 +27,7 @@ class Members:
             "t", listen=listen, peers=PEERS, key=key, data_dir=Path(process, "data")
         ) as node:
             self.items[process.node] = await node.open("items", unisono.Dict)
-            self.cores[process.node] = node._member.driver.core
+            self.cores[process.node] = node._route.member.driver.core
             await asyncio.Event().wait()
 
     def run(self, main: Callable[[], Awaitable[None]]) -> None:

@@ -256,7 +256,7 @@ def test_storage_failure_ends_locks_until_the_disk_recovers(
             lock = await acquired(node.lock("job"))
             token = lock.token
             with monkeypatch.context() as patch:
-                patch.setattr(node._member.driver._store, "write", refuse)
+                patch.setattr(node._route.member.driver._store, "write", refuse)
                 assert "the disk is full" in await lock.lost()
                 with pytest.raises(unisono.UnisonoError, match="the disk is full"):
                     await node.lock("job").acquire(timeout=5)
@@ -388,7 +388,7 @@ def test_lock_is_free_everywhere_once_its_block_has_ended() -> None:
             for holder, other in permutations(nodes, 2):
                 async with holder.lock("job"):
                     pass
-                assert not holder._member.catalog.locks.accounts
+                assert not holder._route.member.catalog.locks.accounts
                 async with AsyncExitStack() as stack:
                     lock = other.lock("job")
                     assert await lock.acquire(wait=False)
@@ -600,7 +600,7 @@ def test_barrier_waiter_rejoins_after_partition() -> None:
             waiting = [asyncio.create_task(node.barrier("loaded", 3).wait()) for node in (one, two)]
             await asyncio.sleep(1)
             cluster.partition([1], [2, 3])
-            await wait_for(lambda: len(two._member.catalog.locks.tickets) == 1)
+            await wait_for(lambda: len(two._route.member.catalog.locks.tickets) == 1)
             waiting.append(asyncio.create_task(three.barrier("loaded", 3).wait()))
             await asyncio.sleep(1)
             assert not any(task.done() for task in waiting)

@@ -302,7 +302,7 @@ def test_member_is_not_ready_as_soon_as_it_cannot_commit() -> None:
             for node in nodes:
                 await stack.enter_async_context(node)
             await nodes[0].ready()
-            health = Health(nodes[0]._member)
+            health = Health(nodes[0]._route.member)
             stack.callback(asyncio.create_task(health.run()).cancel)
             assert await asyncio.gather(health.find_problem(), health.find_problem()) == ["", ""]
             cluster.partition([1], [2, 3])

@@ -25,7 +25,7 @@ async def open_counters(nodes: Sequence[unisono.Cluster]) -> list[Counter]:
 
 
 def confirmed_reads(node: unisono.Cluster) -> int:
-    return int(node._member.driver.core.counters["confirmed_reads"])
+    return int(node._route.member.driver.core.counters["confirmed_reads"])
 
 
 @pytest.mark.long
@@ -40,7 +40,7 @@ async def test_read_follows_a_write_elsewhere(tmp_path: Path) -> None:
 
 
 async def wait_for_direct_paths(nodes: Sequence[unisono.Cluster]) -> None:
-    links = [node._member.driver._links._links for node in nodes]
+    links = [node._route.member.driver._links._links for node in nodes]
     while not all(link.is_direct for each in links for link in each.values()):
         await asyncio.sleep(0.005)
 
@@ -54,7 +54,7 @@ async def test_lost_datagrams_fall_back_to_the_group(
         await wait_for_direct_paths(nodes)
         monkeypatch.setattr(Links, "on_datagram", lambda *_: None)
         assert await writer.add() == await reader.get()
-        assert nodes[1]._member.driver.core.counters["link_fallbacks"]
+        assert nodes[1]._route.member.driver.core.counters["link_fallbacks"]
 
 
 @pytest.mark.long
@@ -63,7 +63,7 @@ async def test_read_waits_for_a_write_that_has_arrived_only_elsewhere(
 ) -> None:
     async with members(tmp_path, has_store=True) as nodes, asyncio.timeout(SECONDS_MAX):
         counters = await open_counters(nodes)
-        drivers: list[Any] = [node._member.driver for node in nodes]
+        drivers: list[Any] = [node._route.member.driver for node in nodes]
         while not all(each.is_synced for each in drivers):
             await asyncio.sleep(0.005)
         deaf = next(n for n, each in enumerate(drivers) if each.core.view.primary != each.me)
@@ -108,7 +108,7 @@ async def test_excluded_member_does_not_confirm_a_stale_read(
     monkeypatch.setattr(running_member, "make_settings", make_impatient_settings)
     async with members(tmp_path, has_store=True) as nodes, asyncio.timeout(SECONDS_MAX):
         reader, writer, _ = await open_counters(nodes)
-        driver: Any = nodes[0]._member.driver
+        driver: Any = nodes[0]._route.member.driver
         node: Any = nodes[0]._node
         frozen = node._running._member._driver
         while not (confirmed_reads(nodes[0]) and driver.is_synced):
@@ -118,7 +118,7 @@ async def test_excluded_member_does_not_confirm_a_stale_read(
                 patch.setattr(NodeCore, name, skip_for(frozen._core, getattr(NodeCore, name)))
             # A lease message would otherwise make the ring notice its pause, and run its timers.
             patch.setattr(Totem, "expire", skip_for(frozen._core._ring, Totem.expire))
-            while len(nodes[1]._member.driver._group_members) == 3:
+            while len(nodes[1]._route.member.driver._group_members) == 3:
                 await asyncio.sleep(0.005)
             written = await writer.add()
             assert driver.is_synced

@@ -36,7 +36,7 @@ async def open_everywhere(cluster: Cluster, stack: AsyncExitStack) -> list[Dict]
 
 def has_applied(member: unisono.Cluster, key: str, value: int) -> bool:
     """Return True if the member's replica has this value, without waiting for a majority."""
-    state = member._member.catalog.read_builtin("Dict", b"carts")
+    state = member._route.member.catalog.read_builtin("Dict", b"carts")
     return bool(state._items[key].endswith(encode(value)))
 
 
@@ -64,11 +64,11 @@ def test_write_survives_if_the_others_pause_before_it_is_delivered(loses_quorum:
             cluster.resume(3)
             if loses_quorum:
                 await asyncio.sleep(4)  # their daemons, and then they, stop waiting
-                assert not members[1]._member.is_synced
+                assert not members[1]._route.member.is_synced
             cluster.heal()
             cluster.partition([1], [2, 3])
             assert await two.get("a") == 3
-            assert members[1]._member.is_synced
+            assert members[1]._route.member.is_synced
 
     cluster.run(main(), hours=0.1)
 
@@ -196,12 +196,12 @@ def test_member_with_a_hung_disk_stays_out_and_can_be_closed(
                 async with cluster.member(1) as newcomer:
                     await newcomer.ready()
                 await asyncio.sleep(4)
-                core = nodes[0]._member.driver.core
+                core = nodes[0]._route.member.driver.core
                 view = core.state.view
                 await asyncio.sleep(10)
                 await one.set("a", 1)
                 assert core.state.view == view
-                assert not nodes[2]._member.is_synced
+                assert not nodes[2]._route.member.is_synced
             await one.set("a", 2)
 
     cluster.run(main(), hours=0.1)

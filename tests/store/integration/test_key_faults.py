@@ -21,7 +21,7 @@ from unisono.store.state import timers
 
 
 def read_state(members: Members, node: int = 1) -> Any:
-    return members.running[node]._member.catalog.export("items")
+    return members.running[node]._route.member.catalog.export("items")
 
 
 async def disturb(members: Members, random: Random) -> None:
@@ -96,7 +96,7 @@ def test_log_is_idle_until_a_key_is_due() -> None:
         async with open_items(members) as items:
             await items.set("a", 1, ttl=20)
         await asyncio.sleep(1)
-        state = members.running[1]._member.driver.core.state
+        state = members.running[1]._route.member.driver.core.state
         index = state.commit
         await asyncio.sleep(18.9)
         assert (state.commit, read_state(members)) == (index, {"a": 1})

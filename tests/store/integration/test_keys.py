@@ -166,7 +166,7 @@ def test_closing_ends_only_that_clients_watches() -> None:
         with pytest.raises(unisono.UsageError, match="closed"):
             await task
         await asyncio.sleep(0.1)
-        assert not members.running[1]._member.key_watches
+        assert not members.running[1]._route.member.key_watches
 
     simulate(work, size=1)
 

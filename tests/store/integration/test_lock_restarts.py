@@ -56,7 +56,7 @@ async def test_long_lease_does_not_prolong_a_call_that_must_not_wait(
     async with members(tmp_path) as cluster, unisono.connect(cluster.url, lease=250) as client:
         await client.lease.renew()
         client._session.timeout = 0.01
-        monkeypatch.setattr(cluster.nodes[0]._member, "submit", lambda *_: None)
+        monkeypatch.setattr(cluster.nodes[0]._route.member, "submit", lambda *_: None)
         with pytest.raises(unisono.Unavailable):
             await client.lock("job").acquire(wait=False)
         monkeypatch.undo()

@@ -155,7 +155,9 @@ def test_writes_continue_during_large_state_transfer(tmp_path: Path) -> None:
         ) as node:
             await node.ready()
             carts = await node.open("carts", Dict)
-            received_bytes[str(instance)] = node._member.driver.core.counters["received_bytes"]
+            received_bytes[str(instance)] = node._route.member.driver.core.counters[
+                "received_bytes"
+            ]
             copies[str(instance)] = carts
             while True:
                 number = next(written) % 500

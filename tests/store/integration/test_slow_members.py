@@ -46,7 +46,9 @@ class Scenario(NamedTuple):
 class Trial:
     def __init__(self, scenario: Scenario, members: Members) -> None:
         self.scenario, self.members, self.cluster = scenario, members, members.cluster
-        self.cores: dict[int, Any] = {n: x._member.driver.core for n, x in members.running.items()}
+        self.cores: dict[int, Any] = {
+            n: x._route.member.driver.core for n, x in members.running.items()
+        }
         self.primary = self.cores[1].view.primary[0]
         backups = [node for node in self.cores if node != self.primary]
         self.slow, self.fast = Random(scenario.seed).sample(backups, 2)
@@ -231,7 +233,7 @@ def test_lagging_member_reports_a_broken_lock_before_it_has_the_entry() -> None:
 def test_primary_renews_leases_only_for_its_own_cluster() -> None:
     async def main(members: Members) -> None:
         trial = Trial(Scenario(), members)
-        state, backup = trial.cores[trial.primary].state, members.running[trial.slow]._member
+        state, backup = trial.cores[trial.primary].state, members.running[trial.slow]._route.member
         await asyncio.sleep(1)
         for cluster, entries in (b"another", 0), (state.cluster, 1):
             before = state.commit

@@ -52,7 +52,7 @@ class Members:
 
     async def wait_until_synced(self) -> None:
         running = self.running.values()
-        while sum(each._member.is_synced for each in running) < len(self._processes):
+        while sum(each._route.member.is_synced for each in running) < len(self._processes):
             await asyncio.sleep(0.05)
 
     async def _run(self, process: Process) -> None:

@@ -103,7 +103,7 @@ class Application:
         return _read_ledger(self._catalog)
 
     async def _serve(self, node: unisono.Cluster) -> None:
-        member = node._member
+        member = node._route.member
         self.core, self._catalog = member.driver.core, member.catalog
         state = self.core.state
         vars(state)["start_view"] = partial(self._start_view, state)

@@ -97,7 +97,7 @@ async def test_client_keeps_its_lock_through_a_rotation(
             assert await run("remove", *there) == 1
             assert "clients still have its credentials: web at " in capsys.readouterr().err
             issue(pem, NEW)
-            keys = members[1]._member.keyring
+            keys = members[1]._route.member.keyring
             await until(
                 lambda: {x.key for x in keys.list_users() if x.host} == {keys.identify(NEW)}
             )
@@ -181,7 +181,7 @@ async def test_rotation_is_refused_beside_another_cluster(
     arguments = "install", "--generate", "--data-dir", tmp_path
     async with unisono.embedded("shop", key=KEY, data_dir=tmp_path) as node:
         await node.ready()
-        monkeypatch.setattr(type(node._member.driver), "mismatches", ("two is foreign",))
+        monkeypatch.setattr(type(node._route.member.driver), "mismatches", ("two is foreign",))
         assert await run(*arguments) == 1
         assert "two is foreign" in capsys.readouterr().err
         assert await run(*arguments, "--force") == 0

@@ -187,7 +187,7 @@ def test_invalid_changes_are_refused() -> None:
 def test_cancelled_change_is_not_proposed_again() -> None:
     async def scenario(cluster: Cluster, fleet: Fleet) -> None:
         await fleet.start(1, 2, 3)
-        core = fleet.nodes[1]._member.driver.core
+        core = fleet.nodes[1]._route.member.driver.core
         change = asyncio.create_task(fleet[1].remove_member("node3"))
         while core.reconfiguration is None:
             await asyncio.sleep(0)

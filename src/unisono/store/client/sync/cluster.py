@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from unisono.store.client.stopping import StopFlag
     from unisono.store.client.sync.route import Route
     from unisono.store.client.sync.session import Session
-    from unisono.store.server.member import Member
 
 T = TypeVar("T")
 
@@ -269,9 +268,3 @@ class Cluster:
     @property
     def _node(self) -> Node:
         return self.admin._node
-
-    @property
-    def _member(self) -> Member:
-        if (member := self._route.member) is None:
-            raise UsageError(self._route.destination.explain_missing_member())
-        return member
