@@ -44,7 +44,7 @@ DAEMON_TIMEOUT_SECONDS: Final = 2
 MEMBER_TIMEOUT_SECONDS: Final = 4.7
 """Time limit for a member, which may first wait 2 s for a commit and 2 s for a lagging peer."""
 Measure: TypeAlias = Callable[[], Awaitable[list[Measured]]]
-"""A function that fetches the metrics of the daemon in an instance directory."""
+"""A function that fetches the metrics of a daemon or a member."""
 
 
 def parser() -> CommandParser:
