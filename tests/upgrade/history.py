@@ -8,6 +8,8 @@ delivered    A message was received.
 written      The client's counter was acknowledged at this value.
 read         A linearizable read returned these counters, by client.
 locked       The client held the lock with `token` from `start` to `until`.
+appended     A new key was acknowledged under a lock. The client checks these writes itself.
+refused      The client did not get that lock, whose holder had this token.
 off          A running VM was reported as off.
 interrupted  The client lost its connection, its lock or the quorum.
 """

@@ -36,6 +36,7 @@ class Hosts:
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self._clients: dict[str, tuple[int, tuple[str, ...]]] = {}
         """For each running client, its host and the kinds of event that show its progress."""
+        self._ais_clients: set[str] = set()
         self._starts = itertools.count(1)
         self._outages: list[Outage] = []
         self._counts: Counter[tuple[str, str]] = Counter()
@@ -75,6 +76,8 @@ class Hosts:
             name, n, release.command("python"), str(LOAD), self._journal.name, name, *arguments
         )
         self._clients[name] = n, progress
+        if arguments[0] == "ais":
+            self._ais_clients.add(name)
         return name
 
     def stop(self, name: str) -> None:
@@ -179,5 +182,8 @@ class Hosts:
         return frozenset(name for name, (n, _) in self._clients.items() if n in nodes)
 
     def _check(self) -> None:
-        violation = next(violations(self.events, self._outages), None)
-        assert violation is None, f"{violation}\n{self._describe()}"
+        """Check the history of AIS on its own, since it has other counters and locks."""
+        for is_ais in False, True:
+            events = [each for each in self.events if (each.client in self._ais_clients) == is_ais]
+            violation = next(violations(events, self._outages), None)
+            assert violation is None, f"{violation}\n{self._describe()}"

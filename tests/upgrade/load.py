@@ -1,6 +1,6 @@
 """The client programs of the upgrade tests. They use only the public API, on any release.
 
-Usage: load.py JOURNAL NAME ring|ais|embedded|remote|holder|agent [ARGUMENT...]
+Usage: load.py JOURNAL NAME ring|ais|embedded|remote|holder|ledger|rival|agent [ARGUMENT...]
 
 Each client appends its observations to the journal, which history.py checks. It runs until SIGTERM,
 and exits with status 1 on any error that a restart of its own daemon does not explain.
@@ -102,6 +102,23 @@ class Client:
         self.record("kept")
         time.sleep(PAUSE_SECONDS)
 
+    def append(self, remote: Any, ledger: Any, acquisition: Any) -> None:
+        """Write a new key under the lock's fencing token, and check that no key is missing."""
+        number, start = next(self._numbers), time.monotonic()
+        with remote.fenced(acquisition.token):
+            assert ledger.set(number, acquisition.token, if_revision=0), f"{number} exists already"
+        self.record("appended", start, number)
+        assert (ledger.get(number), ledger.count()) == (acquisition.token, number)
+        acquisition.check()
+        time.sleep(PAUSE_SECONDS)
+
+    def try_lock(self, lock: Any) -> None:
+        """Fail to take a lock that another client keeps, and record the token of that client."""
+        assert not lock.acquire(wait=False), "the lock was free"
+        (holder,) = lock.holders()
+        self.record("refused", value=holder.token)
+        time.sleep(PAUSE_SECONDS)
+
     def ask_status(self, agent: str, *machines: str) -> None:
         """Ask about each running VM until it is reported as on, so progress needs every host."""
         for machine in machines:
@@ -192,6 +209,12 @@ def _start(client: Client, stack: ExitStack, kind: str, arguments: tuple[str, ..
             result = lock.acquire()
             # In 0.5.0 the result is a bool, and the lock itself stands for the acquisition.
             client.repeat(client.keep_lock, lock if result is True else result)
+        case "ledger":
+            remote = _connect_remotely(stack, arguments)
+            ledger = remote.open("ledger", blocking.Dict)
+            client.repeat(client.append, remote, ledger, remote.lock("ledger").acquire())
+        case "rival":
+            client.repeat(client.try_lock, _connect_remotely(stack, arguments).lock("ledger"))
 
 
 def main(journal: str, name: str, kind: str, *arguments: str) -> None:
