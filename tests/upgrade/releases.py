@@ -18,7 +18,9 @@ from pathlib import Path
 from typing import Final
 
 PINNED: Final = "d90ebc8819281b554ded63cb72657dca557d83a9"
-"""The commit of the previous release, 0.5.0. See "Making a release" in CONTRIBUTING.md."""
+"""The commit of the previous release. See "Making a release" in CONTRIBUTING.md."""
+RELEASE_0_5: Final = "d90ebc8819281b554ded63cb72657dca557d83a9"
+"""The commit of 0.5.0, the last release with only level 4 of the store and level 5 of fencing."""
 RELEASE_0_4: Final = "a40348808dba266edb4451dee2ab35d46adf7f7c"
 """The commit of 0.4.0, which shares a ring with this tree but is refused by the other services."""
 

@@ -44,11 +44,12 @@ def test_backup_is_restored_by_the_other_release(
 
     with sole_member(hosts, creator, DATA_DIR):
         write(creator, "colour")
+        level = hosts.query(1, creator, "admin", "status", DATA_DIR)["level"]
     with sole_member(hosts, source, DATA_DIR):
         write(source, "limits/web")
         hosts.query(1, source, "admin", "backup", DATA_DIR, BACKUP)
     hosts.query(1, target, "admin", "restore", "--new-key", "--yes", BACKUP, RESTORED)
     with sole_member(hosts, target, RESTORED):
         entries = hosts.query(1, target, "data", "get", *URL, "config")["entries"]
-        assert hosts.query(1, target, "admin", "status", RESTORED)["level"] == 4
+        assert hosts.query(1, target, "admin", "status", RESTORED)["level"] == level
     assert {each["key"]: each["value"] for each in entries} == KEYS

@@ -17,7 +17,7 @@ NEW_REASON = "`unisono fence confirm --vm {}`"
 def test_open_migration_survives_an_upgrade_and_a_rollback(
     deploy: Callable[..., Fencing], release: Callable[[str], Release]
 ) -> None:
-    old, new = release("pinned"), release("head")
+    old, new = release("0.5.0"), release("head")
     fencing = deploy(Fencing, old, new)
     fencing.boot()
     fencing.migrate_outside("first", 1)
@@ -35,7 +35,7 @@ def test_open_migration_survives_an_upgrade_and_a_rollback(
 def test_releases_refuse_each_other(
     deploy: Callable[..., Fencing], release: Callable[[str], Release]
 ) -> None:
-    old, new = release("pinned"), release("head")
+    old, new = release("0.5.0"), release("head")
     fencing = deploy(Fencing, old, new)
     fencing.boot()
     assert_refused(fencing, new, old)

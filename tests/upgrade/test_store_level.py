@@ -76,7 +76,7 @@ def test_calls_with_a_key_wait_for_the_raise(
     deploy: Callable[..., Deployment], release: Callable[[str], Release]
 ) -> None:
     """The cluster is formed by members of both releases, and has a primary of each in turn."""
-    old, new = release("pinned"), release("head")
+    old, new = release("0.5.0"), release("head")
     members = deploy(StandaloneMembers, old, new)
     assert isinstance(members, StandaloneMembers)
     hosts = members.hosts
@@ -127,7 +127,7 @@ def test_both_releases_have_the_same_snapshots_at_level_4(
     assert b"put_with_key" in log and b"follow_up_with_key" in log
     old, new = (
         subprocess.check_output([release(name).command("python"), "-c", REPLAY], input=log).split()
-        for name in ("pinned", "head")
+        for name in ("0.5.0", "head")
     )
     assert len(old) == len(entries)
     assert old == new
