@@ -277,12 +277,16 @@ def _join(lines: Iterable[str]) -> bytes:
     return "".join(f"{line}\n" for line in lines).encode()
 
 
-def main() -> None:
-    golden.record({GOLDEN / name: _join(describe()) for name, describe in LAYOUTS.items()})
+def append_new_entries() -> None:
     for name, describe in EXTENSIBLE.items():
         path = GOLDEN / name
         known = path.read_text().splitlines() if path.exists() else []
         path.write_bytes(_join([*known, *(line for line in describe() if line not in known)]))
+
+
+def main() -> None:
+    golden.record({GOLDEN / name: _join(describe()) for name, describe in LAYOUTS.items()})
+    append_new_entries()
 
 
 if __name__ == "__main__":

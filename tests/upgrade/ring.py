@@ -77,8 +77,7 @@ class SecureRing(Deployment):
             self._lab.join(n)
         self._lab.wait_views()
         self._mark()
-        if restarted:  # the others are still sending
-            self._lab.send(*BURST[:2], restarted, BURST[2])
+        self._lab.send(*BURST[:2], restarted, BURST[2])
         self._lab.wait_delivered(20)
         self._check_deliveries(is_complete=False)
 

@@ -114,7 +114,7 @@ def test_writer_keeps_its_lock_through_upgrade_rollback_and_raise(
         if first_level < LEVELS.high:  # not every release adds a level
             nodes.store.finish_upgrade()
     assert nodes.store_level() == LEVELS.high
-    nodes.check_cluster()
+    nodes.store.check_cluster()
 
     with hosts.outage():
         hosts.stop(rival)
