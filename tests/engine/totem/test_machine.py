@@ -1143,27 +1143,42 @@ def test_single_bulk_sender_does_not_enable_batching() -> None:
         assert ring.now - start < MS
 
 
+def measure_random_senders(seed: int) -> list[int]:
+    """Send from random nodes, and return how long each awaited message took, in nanoseconds."""
+    waits = []
+    random = Random(seed)
+    members = random.randint(2, 6)
+    ring = Ring(members, all_unisono=True)
+    ring.form()
+    for _ in range(60):
+        number = random.randint(1, members)
+        delivered = ring.deliveries[number]
+        expected, start = len(delivered) + 1, ring.now
+        size = random.choice((50, 5_000, 20_000, 40_000))
+        ring.send(number, bytes(size), safe=random.random() < 0.5)
+        if random.random() < 0.5:
+            ring.run_until(lambda found=delivered, count=expected: len(found) >= count)
+            waits.append(ring.now - start)
+            ring.run(random.choice((0, 0.1, 0.5, 3)))
+    return waits
+
+
 @pytest.mark.parametrize("seeds", one_in(2, [1, 8]))
 def test_random_senders_never_wait_for_hold_to_expire(seeds: int) -> None:
     """Without packet loss, no message should wait for the 50 ms hold timeout."""
-    waits = []
-    for seed in fuzzed(range(seeds)):
-        random = Random(seed)
-        members = random.randint(2, 6)
-        ring = Ring(members, all_unisono=True)
-        ring.form()
-        for _ in range(60):
-            number = random.randint(1, members)
-            delivered = ring.deliveries[number]
-            expected, start = len(delivered) + 1, ring.now
-            size = random.choice((50, 5_000, 20_000, 40_000))
-            ring.send(number, bytes(size), safe=random.random() < 0.5)
-            if random.random() < 0.5:
-                ring.run_until(lambda found=delivered, count=expected: len(found) >= count)
-                waits.append(ring.now - start)
-                ring.run(random.choice((0, 0.1, 0.5, 3)))
+    waits = [wait for seed in fuzzed(range(seeds)) for wait in measure_random_senders(seed)]
     assert max(waits) < 25 * MS
     assert sum(waits) / len(waits) < MS
+
+
+@pytest.mark.xfail(
+    strict=True,
+    raises=AssertionError,
+    reason="on two nodes, a large safe message just after an agreed one can wait for the hold",
+)
+def test_safe_message_behind_an_agreed_one_does_not_wait_for_hold_to_expire() -> None:
+    """About one seed in 400 does this."""
+    assert max(measure_random_senders(363671938)) < 25 * MS
 
 
 def lose_next(ring: Ring, kind: type[RingMessage]) -> list[RingMessage]:
