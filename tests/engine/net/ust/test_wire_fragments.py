@@ -66,8 +66,22 @@ def test_incomplete_or_mixed_batch_is_not_joined(data: st.DataObject) -> None:
     if data.draw(st.booleans()) or row == packets:
         at = data.draw(st.integers(0, len(row) - 1))
         row = row[:at] + data.draw(st.sampled_from([[], packets[:1] * 2])) + row[at + 1 :]
-    if row and row != packets:
+    if row and row != packets and row != with_duplicate(packets):
         assert join_fragments(DatagramBatch(b"".join(row), 200), len(PREFIX)) is None
+
+
+def with_duplicate(packets: list[bytes]) -> list[bytes]:
+    return [packets[0], packets[0], *packets[2:]]
+
+
+def test_duplicate_in_place_of_a_fragment_is_left_to_authentication() -> None:
+    """The first header and the length are right, so the batch is joined, but to other bytes."""
+    packets = cut(4_000, 200)
+    whole, damaged = (
+        join_fragments(DatagramBatch(b"".join(row), 200), len(PREFIX))
+        for row in (packets, with_duplicate(packets))
+    )
+    assert whole and damaged and damaged != whole
 
 
 @given(st.binary(min_size=1, max_size=400), st.integers(1, 400))
