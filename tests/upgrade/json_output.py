@@ -7,6 +7,7 @@ cluster or the load of the host, such as the doctor's findings, is taken from it
 import json
 import os
 import re
+import select
 import subprocess
 import sys
 from collections import defaultdict
@@ -55,6 +56,7 @@ DECLARED: Types = {
 RUNS: Mapping[str, Types] = {
     "unisono data set --json d k v --ttl 600": {},
     "unisono data get --json d k": {".value": Any},
+    "unisono data get --json d --prefix": {".entries[].value": Any},
     "unisono data watch --json d k --after 0 --count 1": {".value": Any},
     "unisono data delete --json d k": {},
     "unisono data dead-letters list --json q": {".value": Any},
@@ -117,6 +119,7 @@ KINDS = {
     "array": (list, inspect.CollectionType, inspect.TupleType),
     "object": (dict, inspect.DictType),
 }
+CHANGES_MAX = 30
 DOCUMENTED_KINDS = {"true or false": "boolean", "text": "string", "list": "array"}
 
 
@@ -230,9 +233,10 @@ class Site(ExitStack):
     def start(self, line: str, **options: Any) -> Process:
         program, *words = line.format(job=self.job, uid=os.getuid(), node=self.node).split()
         script = self.directory / program  # Corosync's tools go by the name of the file
-        script.write_text("from unisono.cli.main import main\nraise SystemExit(main())\n")
+        if not script.exists():  # an earlier command may still be reading it
+            script.write_text("from unisono.cli.main import main\nraise SystemExit(main())\n")
         variables = {"UNISONO_INSTANCE": str(self.node), "UNISONO_URL": self.url}
-        options |= {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "text": True}
+        options = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "text": True} | options
         command = sys.executable, "-P", script, *words
         return self.enter_context(
             running(*command, variables=variables, cwd=self.directory, **options)
@@ -250,6 +254,18 @@ def read_line(process: Process) -> Any:
     return json.loads(process.stdout.readline())
 
 
+def track_key(site: Site) -> Any:
+    """Return a change that cmapctl reports. It does not say when it has started to track."""
+    tracker = site.start("unisono corosync cmapctl --json -t user.key", stdin=subprocess.PIPE)
+    for value in range(CHANGES_MAX):
+        assert (
+            site.start(f"unisono corosync cmapctl -s user.key u32 {value}").wait(SECONDS_MAX) == 0
+        )
+        if select.select([tracker.stdout], [], [], 1)[0]:
+            return read_line(tracker)
+    raise AssertionError("cmapctl has reported no change")
+
+
 def run_commands(site: Site) -> Iterator[tuple[str, Keys]]:
     """Yield the name of each command, with keys of its output."""
     site.start_daemons()
@@ -262,6 +278,7 @@ def run_commands(site: Site) -> Iterator[tuple[str, Keys]]:
     # The Dict is gone by now, which shows how commands report an error.
     yield "unisono data get", walk_value("", site.run("unisono data get --json d k", 1)[0], {})
 
+    yield "unisono corosync cmapctl", walk_value("", track_key(site), {})
     notifier = site.start("unisono corosync notifyd --json -f")
     yield "unisono corosync notifyd", walk_value("", read_line(notifier), {})
     listener = site.start("unisono group listen --json g")

@@ -19,6 +19,7 @@ from tests.upgrade import json_output
 from tools import generate_manuals, record_api
 from tools.pages import ROOT
 from unisono._base.config.directive import Status
+from unisono._base.version import VERSION
 from unisono.ais.services.configuration import SECTIONS as AIS_SECTIONS
 from unisono.cli.main import COMMANDS, TOOLS
 from unisono.engine.config.schema import SECTIONS as ENGINE_SECTIONS
@@ -29,6 +30,9 @@ from unisono.store.metrics import SECTIONS as METRICS
 
 RECORD = ROOT / "tests/upgrade/public_names"
 DEPRECATED = ROOT / "tests/upgrade/deprecated.txt"
+HEADER = (
+    f"# The names of release {VERSION}. Written by tests/upgrade/public_names.py; do not edit.\n"
+)
 
 # -- the Python API --------------------------------------------------------------------------------
 
@@ -250,9 +254,11 @@ def main() -> None:
     for name in deprecated:
         if not any(is_covered(line, [name]) for lines in record.values() for line in lines):
             raise SystemExit(f"{name} is not a public name: remove it from {DEPRECATED}")
-    header = "# The last release's names. Written by tests/upgrade/public_names.py; do not edit.\n"
+    for kind, lines in record.items():  # recording again must not hide a broken promise
+        if broken := find_broken(read_record(kind), lines, read_record("deprecated")):
+            raise SystemExit("\n".join(["these names have gone or changed:", *broken]))
     for kind, lines in (*record.items(), ("deprecated", {*deprecated})):
-        (RECORD / f"{kind}.txt").write_text(header + "".join(f"{x}\n" for x in sorted(lines)))
+        (RECORD / f"{kind}.txt").write_text(HEADER + "".join(f"{x}\n" for x in sorted(lines)))
 
 
 if __name__ == "__main__":

@@ -34,6 +34,14 @@ def test_every_release_is_frozen() -> None:
     )
 
 
+def test_public_names_are_those_of_the_latest_release() -> None:
+    """Otherwise the names that this release has added would be unprotected."""
+    records = Path(__file__).with_name("public_names").iterdir()
+    assert all(
+        path.read_text().startswith(f"# The names of release {VERSION}.") for path in records
+    ), "for a new release, run `python -m tests.upgrade.public_names`"
+
+
 @each_release
 def test_released_levels_are_supported(release: str) -> None:
     for name, (low, high) in RELEASED[release]["levels"].items():
