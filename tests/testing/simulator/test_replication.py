@@ -177,3 +177,21 @@ def test_command_reports_and_shrinks_a_planted_bug(
     assert main(["replication", f"--seed={seed}", "--runs=1", f"--directory={tmp_path}"]) == 1
     assert f"replication --seed {seed} --runs 1" in capsys.readouterr().out
     assert 0 < (tmp_path / f"replication-{seed}.txt").read_text().count("---") < 15
+
+
+@pytest.mark.xfail(
+    strict=True,
+    raises=pytest.RaisesExc(Violation, match="^lost-write"),
+    reason="a replica whose state is discarded goes on applying writes until the next view",
+)
+def test_write_in_memory_survives_on_a_primary_that_has_diverged() -> None:
+    """Two of the three replicas lose their data, but the primary has applied the write since."""
+    steps = (
+        Step(Action.RECOVER, pause=1),
+        Step(Action.DISCARD_STATE, (1,)),
+        Step(Action.WRITE, (2,), 1),
+        Step(Action.PARTITION, (3,), 1),
+        Step(Action.WRITE, (1,), 1, pause=0.05),
+        Step(Action.KILL, (2,)),
+    )
+    run_plan(CLUSTERS["memory"]._replace(steps=steps))
