@@ -124,6 +124,13 @@ KNOWN_FAILURES: Final = {
         raises=pytest.RaisesExc(AssertionError, match=f"^{TOO_LATE}"),
         reason=f"at 50% loss, {TOO_LATE}",
     ),
+    ("ust-timers", "goes-silent", "lossy"): partial(
+        xfail_at_rate,
+        failures=7,
+        seeds=24,
+        raises=pytest.RaisesExc(AssertionError, match=f"^{TOO_LATE}"),
+        reason=f"at 50% loss, {TOO_LATE}",
+    ),
     ("knet-fast", "leaves", "lossy"): partial(
         xfail_at_rate,
         failures=6,

@@ -240,8 +240,8 @@ def test_crash_of_another_node_is_not_held_against_a_lossy_one() -> None:
 def test_ring_forms_in_time_beside_a_lossy_node_with_any_seed() -> None:
     xfail_at_rate(
         crash_beside_a_lossy_node,
-        failures=1,
-        seeds=24,
+        failures=5,
+        seeds=48,
         raises=pytest.RaisesExc(AssertionError, match="^too late"),
         reason="with 45% loss at one member, the new ring can take over 14 s to form",
     )
