@@ -87,7 +87,9 @@ def test_unit_serves_restarts_after_a_crash_and_stops(host, unit):
 
 def test_unconfigured_member_waits_for_the_daemon_and_survives_its_restart(host):
     unit = "unisono-member"
-    assert host.run(f"systemctl start {unit}")[0] == 1
+    host.check(f"systemctl start {unit}")  # it returns, so that a boot can continue
+    assert show(host, "SubState", unit) == "running"
+    assert "daemon" in show(host, "StatusText", unit)
     assert host.run("unisono lock job --timeout=1 -- true")[0] == 69
     for verb in ("start", "restart"):
         host.check(f"systemctl {verb} corosync")
