@@ -7,6 +7,7 @@ import pytest
 
 from tests.simulation.cuts import Cut, has_majority, one_way_cuts, run_cuts
 from unisono._base.ids import NodeId
+from unisono.testing.simulator.checkers import Violation
 
 STACKS = pytest.mark.parametrize("is_secure", [False, True], ids=["udpu", "ust"])
 
@@ -33,3 +34,13 @@ def test_three_nodes_keep_one_quorate_majority_after_one_way_cut(is_secure: bool
 @STACKS
 def test_one_majority_stays_quorate_after_link_cuts(is_secure: bool) -> None:
     run_all(3, list(one_way_cuts(3, 1))[1:], is_secure=is_secure)
+
+
+@pytest.mark.xfail(
+    strict=True,
+    raises=pytest.RaisesExc(Violation, match="^single quorum"),
+    reason="on udpu, two rings are quorate for 2.4 s, although the timeouts add up to 2.2 s",
+)
+def test_one_ring_is_quorate_if_a_node_hears_only_one_of_three() -> None:
+    one, three, four = map(NodeId, (1, 3, 4))
+    run_cuts(4, [(three, one), (four, one)], is_secure=False)
