@@ -128,6 +128,32 @@ def test_heavy_loss_on_all_paths_removes_no_member_while_another_rejoins() -> No
     )
 
 
+@pytest.mark.slow
+def test_node_that_returns_to_a_chain_of_neighbours_removes_no_member() -> None:
+    plan = replace(
+        draw_plan(Request(1872472428, 5, profile="gray")),
+        deployment=Deployment("knet", failover_ms=400, link_mode="rr", token_ms=1_000),
+        faults=(
+            Fault(1_538 * MS, "degrade", ("stop", "4")),
+            Fault(1_589 * MS, "degrade", ("neighbours", "2,4,1,5,3")),
+            Fault(1_590 * MS, "restore", ("stop", "4")),
+        ),
+        length_ns=2_400 * MS,
+    )
+
+    def check(seed: int) -> None:
+        outcome = run_plan(replace(plan, seed=seed))
+        assert outcome.ok, outcome.text
+
+    xfail_at_rate(
+        check,
+        failures=3,
+        seeds=16,
+        raises=pytest.RaisesExc(AssertionError, match="^needless removal: "),
+        reason="if each node reaches only two others, one that restarts can drop a working peer",
+    )
+
+
 @pytest.mark.parametrize("nodes", [1, 5])
 def test_requested_node_count_is_used(nodes: int) -> None:
     assert len(draw_plan(Request(2, nodes)).nodes) == nodes
