@@ -62,6 +62,8 @@ LONGEST: Final = (
     "tests/servers/test_service.py",
     "tests/servers/test_packages.py",
     "tests/upgrade/test_rolling.py",
+    "tests/upgrade/test_whole_nodes.py",
+    "tests/contrib/test_differential.py",
     "tests/contrib/test_patroni.py",
     "tests/interop/engine/test_quorum_device_scenarios.py",
     "tests/interop/engine/test_pacemaker_rounds.py",
