@@ -87,7 +87,17 @@ def test_counters_never_decrease_under_load(pair: Path) -> None:
         thread = threading.Thread(target=flood)
         thread.start()
         try:
-            scrapes = [server.scrape() for _ in range(30)]
+            # Scrapes in quick succession get the same cached answer, so their number is not enough.
+            scrapes, deadline = [server.scrape()], time.monotonic() + SECONDS_MAX
+            counters = (
+                ("unisono_ring_messages_sent_total",),
+                ("unisono_deliveries_total", "batches"),
+            )
+            while len(scrapes) < 30 or any(
+                len({scrape[name] for scrape in scrapes if name in scrape}) < 3 for name in counters
+            ):
+                assert time.monotonic() < deadline, "the counters have not grown"
+                scrapes.append(server.scrape())
         finally:
             stop.set()
             thread.join()
