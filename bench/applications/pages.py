@@ -11,8 +11,6 @@ from bench.results import RESULTS, ROOT
 PAGE: Final = ROOT / "docs/explanation/performance.md"
 CELERY_PAGE: Final = ROOT / "docs/how-to/celery.md"
 README: Final = ROOT / "README.md"
-RUNS: Final = {"run": ("fleet", "corosync", "celery", "clients"), "lease_run": ("reads", "idle")}
-"""The blocks that state the conditions of a measurement, and the tables to which each applies."""
 _BLOCK: Final = re.compile(r"(?s)(<!-- bench\.applications: (\w+) -->\n).*?(<!-- end -->)")
 _MISSING: Final = "Not measured yet.\n"
 
@@ -31,7 +29,7 @@ def read_published(file: Path = RESULTS) -> dict[str, Any]:
 
 
 def describe_run(record: dict[str, Any]) -> str:
-    """Return the conditions of a measurement, which the tables of one of `RUNS` must share."""
+    """Return the conditions of a measurement, which all published tables must share."""
     return (
         f"Measured in {record['rounds']} rounds at commit {record['commit']} on "
         f"{record['processors']} cores, with {record['sessions']:,} sessions,\n"
@@ -43,8 +41,7 @@ def render_files(records: dict[str, Any]) -> dict[Path, str]:
     """Return what each file contains once it shows `records`."""
     tables = {table: record["applications"][table] for table, record in records.items()}
     blocks = {table: report.comparison(results) for table, results in tables.items()}
-    for block, names in RUNS.items():
-        blocks[block] = "\n".join(sorted({describe_run(records[x]) for x in names if x in records}))
+    blocks["run"] = "\n".join(sorted({describe_run(record) for record in records.values()}))
     blocks["summary"] = report.summary(tables)
     if targets := report.list_targets(tables):
         blocks["targets"] = report.targets_table(targets)

@@ -130,13 +130,10 @@ def test_only_the_latest_paired_record_is_published(tmp_path: Path) -> None:
     assert pages.read_published(file) == {"fleet": records[1]}
 
 
-def test_tables_of_a_run_were_measured_at_one_commit() -> None:
+def test_all_tables_were_measured_at_one_commit() -> None:
     records, remedy = pages.read_published(), "run `python -m bench.applications --write-docs`"
-    assert {table for tables in pages.RUNS.values() for table in tables} == TABLES.keys()
     assert records.keys() == TABLES.keys(), remedy
-    for tables in pages.RUNS.values():
-        runs = {pages.describe_run(records[x]) if x in records else None for x in tables}
-        assert len(runs) == 1, remedy
+    assert len({pages.describe_run(record) for record in records.values()}) == 1, remedy
 
 
 def test_manual_and_readme_show_the_published_results() -> None:
