@@ -135,12 +135,12 @@ REPLICATION: Final = (
         "True",
     ),
     Mutant(
-        "damaged-reads",
-        "A replica reads from a state that is known to be wrong.",
+        "damaged-stays-in-view",
+        "A replica goes on reading and acknowledging with a state that is known to be wrong.",
         ReplicaCore,
-        "_finish_reads",
-        "state.is_damaged",
-        "False",
+        "discard_state",
+        "self._leave_view()",
+        "pass",
     ),
     Mutant(
         "majority-confirms-mergeable",

@@ -72,6 +72,22 @@ def test_large_state_transfer_completes_during_writes() -> None:
     assert all(each.copied_to for each in transfers)
 
 
+def test_operation_that_discards_the_state_is_still_confirmed() -> None:
+    """No other replica can repair this one, so its caller would otherwise wait forever."""
+    c, state = Cluster(1, seed=1), Words()
+
+    async def main() -> None:
+        async with (
+            c.connect(1) as node,
+            unisono.replication.replicate(node, "words", state) as replica,
+        ):
+            state.apply = lambda _operation: replica.discard_state()
+            await asyncio.wait_for(replica.commit(b"compare hashes"), 60)
+            assert not replica.is_synced
+
+    c.run(main())
+
+
 def test_exception_in_apply_propagates_to_caller() -> None:
     c = Cluster(1, seed=1)
     replicas: list[unisono.replication.Replica] = []

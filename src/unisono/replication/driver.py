@@ -408,7 +408,7 @@ class ReplicaDriver:
                 self.poll()
             if core.may_multicast:
                 self._may_multicast.set()
-            if core.events or core.view is None or state.is_damaged:
+            if core.events or core.view is None:
                 self._report_status()
         except Exception as error:  # noqa: BLE001  # raised again by `run`
             self.abort(error)

@@ -163,6 +163,36 @@ def test_participant_learns_from_the_donor_that_the_bootstrap_has_committed() ->
     assert replica.core.is_synced
 
 
+@pytest.mark.parametrize("is_durable", [False, True])
+@pytest.mark.parametrize("is_discarded", [False, True])
+def test_backup_acknowledges_only_while_it_keeps_its_state(
+    is_durable: bool, is_discarded: bool
+) -> None:
+    replica = Harness(is_durable=is_durable).establish()
+    if is_discarded:
+        replica.core.discard_state()
+    replica.prepare(b"write")
+    replica.store()
+    assert bool(replica.direct(PrepareOk)) != is_discarded
+
+
+def test_state_machine_may_discard_its_state_while_a_view_starts() -> None:
+    """The entry of the earlier view is executed together with the record of the new one."""
+    replica = Harness().establish()
+    replica.prepare(b"compare hashes", stored=0)
+    replica.executed.apply = lambda _entry: replica.core.discard_state()
+    replica.deliver(StartViewChange(b"view 6", 6))
+    start = replica.start_message(replica.core.state.log.head)
+    replica.deliver(replace(start, view_id=b"view 6", record=replace(start.record, number=6)))
+    replica.store()
+    replica.core.events.clear()
+    for name in "abc":
+        replica.deliver(ViewStarted(b"view 6", True), name)
+    assert replica.core.state.is_damaged
+    assert not replica.core.events
+    assert [each.number for each in replica.sent(StartViewChange)] == [7]
+
+
 def test_report_waits_until_the_promise_is_stored() -> None:
     replica = Harness()
     replica.deliver(StartViewChange(VIEW, 5))

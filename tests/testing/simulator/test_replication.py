@@ -179,13 +179,8 @@ def test_command_reports_and_shrinks_a_planted_bug(
     assert 0 < (tmp_path / f"replication-{seed}.txt").read_text().count("---") < 15
 
 
-@pytest.mark.xfail(
-    strict=True,
-    raises=pytest.RaisesExc(Violation, match="^lost-write"),
-    reason="a replica whose state is discarded goes on applying writes until the next view",
-)
 def test_write_in_memory_survives_on_a_primary_that_has_diverged() -> None:
-    """Two of the three replicas lose their data, but the primary has applied the write since."""
+    """A write that only replica 2 and the discarded primary have would die with replica 2."""
     steps = (
         Step(Action.RECOVER, pause=1),
         Step(Action.DISCARD_STATE, (1,)),

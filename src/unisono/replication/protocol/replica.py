@@ -186,7 +186,7 @@ class ReplicaCore:
     @property
     def is_synced(self) -> bool:
         """Whether the replica takes part in an established view."""
-        return self.view is not None and self.view.is_established and not self.state.is_damaged
+        return self.view is not None and self.view.is_established
 
     @property
     def voting_quorum(self) -> int:
@@ -436,8 +436,7 @@ class ReplicaCore:
 
     def _finish_reads(self, view: ActiveView) -> None:
         state = self.state
-        count = 0 if state.is_damaged else self.reads.finish(view, state.executor.position.index)
-        if count:
+        if count := self.reads.finish(view, state.executor.position.index):
             self.counters["confirmed_reads"] += count
             if state.commit == state.log.head.index:
                 self._stalled_ticks = 0
@@ -501,9 +500,9 @@ class ReplicaCore:
             self.client.acknowledge(session)
             if self.reads.rounds:
                 self._finish_reads(view)
-            if self.lease.waiting and not state.is_damaged:
+            if self.lease.waiting:
                 self.lease.finish(state.executor.position.index)
-        else:
+        elif view is self.view:  # the state machine may have called `discard_state`
             self._establish(view)
             self.client.start_view(session)
 
@@ -880,6 +879,7 @@ class ReplicaCore:
         self.state.is_damaged = True
         self._catch_up.reset()
         self._catch_up.end_fetch()
+        self._leave_view()  # or a write would commit with a copy that is about to be replaced
         self.propose_view()
 
     # -- the store ---------------------------------------------------------------------------------
@@ -995,7 +995,7 @@ class ReplicaCore:
         if self.client.idle_ticks >= self._tuning.backoff_ticks_max:
             self.client.idle_ticks = 0
             self.propose_view()  # a request is lost, and the commits of others hide the stall
-        if is_waiting or self.state.is_damaged:
+        if is_waiting:
             self._retry_if_stalled()
         else:
             self._stalled_ticks = 0
@@ -1096,7 +1096,7 @@ class ReplicaCore:
             self._check_view(view)
         for index, _ in self.lease.waiting:
             assert view, "a read's index could miss a later view's commits"
-            is_due = index <= state.executor.position.index and not state.is_damaged
+            is_due = index <= state.executor.position.index
             assert not is_due, "a leased read would wait for the next write"
         for each in self.reads.rounds:
             assert view, "a confirmation of an old view would allow a stale read"
@@ -1115,6 +1115,7 @@ class ReplicaCore:
     def _check_view(self, view: ActiveView) -> None:
         state, me, number = self.state, self._me, view.record.number
         view.check_invariants(me)
+        assert not state.is_damaged, "a quorum would count a copy that is about to be replaced"
         assert number == state.view, "the view could commit entries that the next one lacks"
         assert isinstance(self._role, Primary) == (view.primary == me), "two primaries, or none"
         assert view.first_index <= state.log.head.index, "the log lacks the record of its view"
