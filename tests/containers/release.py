@@ -73,9 +73,19 @@ class Release:
 
         wait_until(lambda: members() == expected, SECONDS_MAX, pause=1, describe=members)
 
+    def delete(self, objects: str) -> None:
+        """Delete objects and wait until they are gone, without kubectl's wait, which has hung."""
+        old = self.run(f"kubectl get {objects} -o custom-columns=:metadata.uid").split()
+        self.run(f"kubectl delete --wait=false {objects}")
+        listing = "kubectl", "get", "pods,pvc", "-o", "custom-columns=:metadata.uid"
+
+        def remaining() -> set[str]:
+            return {*old}.intersection(self.box.run(*listing).stdout.decode().split())
+
+        wait_until(lambda: not remaining(), SECONDS_MAX, pause=0.5, describe=remaining)
+
     def lose_volumes(self, *ordinals: int) -> None:
-        names = " ".join(f"pvc/data-shop-{each} pod/shop-{each}" for each in ordinals)
-        self.run(f"kubectl delete {names}")
+        self.delete(" ".join(f"pvc/data-shop-{each} pod/shop-{each}" for each in ordinals))
 
     def nodes(self) -> dict[str, str]:
         """Return the node of each member that has one."""

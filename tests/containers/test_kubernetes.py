@@ -86,7 +86,7 @@ def test_drain_keeps_writes_and_locks(shop: Release, report: Report) -> None:
 def restart_in_place(shop: Release, member: str) -> None:
     """Delete a member's pod, and check that it returns to its node."""
     node = shop.nodes()[member]
-    shop.run(f"kubectl delete pod {member}")
+    shop.delete(f"pod/{member}")
     shop.retry(f"kubectl wait --for=condition=Ready pod/{member}")
     assert shop.nodes()[member] == node
 
@@ -273,7 +273,7 @@ def test_two_lost_volumes_are_recovered_once(shop: Release) -> None:
 
     # Without a majority at its start, only the missing file keeps the survivor from forcing again.
     earlier = shop.confirmed()
-    shop.run(f"kubectl delete pods -l {MEMBERS}")
+    shop.delete(f"pods -l {MEMBERS}")
     assert shop.status()["cluster"] == forced
     assert earlier <= shop.stored()
 
