@@ -37,9 +37,18 @@ CASES = {
     "deaf-node-delays-the-ring": (NO_OVERTIME, "entitled quorum"),
     "mute-node-forms-no-ring": (ENDLESS_OVERTIME, "two quorate sides"),
 }
+LATE_PACKETS = pytest.mark.xfail(
+    strict=True,
+    raises=pytest.RaisesExc(Violation, match="^two quorate sides"),
+    reason="late packets restart Corosync's timers on a node that the others have dropped",
+)
 KNOWN_FAILURES = {
-    "delayed-node-outlasts-the-timers": (
-        "on udpu, late packets restart the timers of a node that the others have dropped"
+    "delayed-node-outlasts-the-timers": LATE_PACKETS,
+    "delayed-node-outlasts-the-timers-on-knet": LATE_PACKETS,
+    "delayed-node-stalls-the-majority": pytest.mark.xfail(
+        strict=True,
+        raises=pytest.RaisesExc(Violation, match="^service"),
+        reason="udpu has no monitor to exclude a node that agrees to each ring, but is too slow",
     ),
 }
 
@@ -68,11 +77,7 @@ def test_plan_that_once_failed(name: str) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    "name",
-    [
-        pytest.param(name, marks=pytest.mark.xfail(strict=True, raises=Violation, reason=reason))
-        for name, reason in KNOWN_FAILURES.items()
-    ],
+    "name", [pytest.param(name, marks=mark) for name, mark in KNOWN_FAILURES.items()]
 )
 def test_plan_that_still_fails(name: str) -> None:
     Run(REGRESSIONS[name]).execute()
