@@ -11,12 +11,21 @@ from typing import Final, TypeAlias
 
 import pytest
 
-from tests.containers.release import IMAGES, MEMBERS, Impact, Release, namespace, procedure
+from tests.containers.release import (
+    IMAGES,
+    MEMBERS,
+    SECONDS_MAX,
+    Impact,
+    Release,
+    namespace,
+    procedure,
+)
 from tests.rigs.containers.docker import IMAGE
 from tests.rigs.containers.kubernetes import NODES, added_node, dead_node, kubernetes
 from tests.rigs.containers.marks import MARKS
 from tests.rigs.containers.sandbox import Sandbox
 from tests.rigs.debian import ROOT
+from tests.rigs.processes.programs import wait_until
 from tests.upgrade.releases import PINNED
 
 pytestmark = MARKS
@@ -130,12 +139,47 @@ def test_lost_node_is_replaced(box: Sandbox, replicas: int, report: Report) -> N
         report("lost node", impact)
 
 
+@pytest.mark.xfail(
+    strict=True,
+    raises=pytest.RaisesExc(AssertionError, match="^shop-1 is stranded"),
+    reason="the scheduler gives the free place to the member that has waited for a node",
+)
+def test_member_keeps_its_node_beside_one_without_a_claim(box: Sandbox) -> None:
+    """There is no spare node, as if the manual's advice to add one first had been skipped."""
+    with namespace(box, "no-spare-node") as shop:
+        shop.run(f"{install_quickly()} --set storage.class=local")
+        nodes = shop.nodes()
+        shop.run(f"kubectl cordon {nodes['shop-0']}")
+        shop.lose_volumes(0)
+        shop.retry("kubectl wait --for=condition=PodScheduled=false pod/shop-0")
+        shop.delete("pod/shop-1")
+        wait_until(lambda: nodes["shop-1"] in shop.nodes().values(), SECONDS_MAX, pause=1)
+        assert shop.nodes().get("shop-1") == nodes["shop-1"], "shop-1 is stranded"
+
+
+def install_previous_chart(shop: Release) -> None:
+    shop.run(f"git -C {ROOT} archive --prefix=previous/ {PINNED} packaging | tar x")
+    install = install_quickly().replace(CHART, f"previous/{CHART}")
+    shop.run(f"{install} --set storage.class=local")
+
+
+@pytest.mark.xfail(
+    strict=True,
+    raises=pytest.RaisesExc(AssertionError, match="^Helm shows credentials"),
+    reason="the Secrets of 0.5.0 stay in the release, so that a rollback keeps them",
+)
+def test_upgrade_from_the_previous_release_hides_the_credentials(box: Sandbox) -> None:
+    with namespace(box, "previous-secrets") as shop:
+        install_previous_chart(shop)
+        shop.run(*procedure("Upgrade"))
+        is_shown = "credentials.pem:" in shop.run("helm status shop -o yaml")
+        assert not is_shown, "Helm shows credentials"
+
+
 def test_members_keep_their_nodes_from_the_previous_release(box: Sandbox) -> None:
     """They return after an upgrade, after growth and beside a cordoned node. The key stays."""
     with namespace(box, "previous") as shop:
-        shop.run(f"git -C {ROOT} archive --prefix=previous/ {PINNED} packaging | tar x")
-        install = install_quickly().replace(CHART, f"previous/{CHART}")
-        shop.run(f"{install} --set storage.class=local")
+        install_previous_chart(shop)
         shop.start_application()
         read_key = "kubectl get secret shop-key -o jsonpath={.data.key}"
         key, nodes = shop.run(read_key), shop.nodes()
