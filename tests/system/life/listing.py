@@ -7,6 +7,8 @@ from pathlib import Path
 
 DIRECTORIES = ("/tmp", "/dev/shm", "/run", "/var/lib/corosync")
 _MEMFD = re.compile(r"/memfd:[^ ]+")
+_IMPLICIT_KEYRING = re.compile(r" keyring +[_.]")
+"""A keyring that the kernel names and manages, such as `_ses` for each service of systemd."""
 
 
 def files(*directories: str) -> dict[str, str]:
@@ -67,6 +69,12 @@ def sockets() -> int:
     return len(Path("/proc/net/unix").read_text().splitlines()) - 1
 
 
+def keys() -> int:
+    """Count the kernel's keys, apart from those that come and go with any container on the host."""
+    lines = Path("/proc/keys").read_text().splitlines()
+    return sum(not _IMPLICIT_KEYRING.search(line) for line in lines)
+
+
 def snapshot() -> dict[str, object]:
     """Return a snapshot of all resources, omitting details that change on their own."""
     return {
@@ -78,5 +86,5 @@ def snapshot() -> dict[str, object]:
         "sockets": sockets(),
         "semaphores": Path("/proc/sysvipc/sem").read_text(),
         "segments": Path("/proc/sysvipc/shm").read_text(),
-        "keys": len(Path("/proc/keys").read_text().splitlines()),
+        "keys": keys(),
     }
