@@ -172,6 +172,8 @@ def node(layer: Path) -> Iterator[Container]:
 
 def apt(node: Container, arguments: str) -> str:
     """Run apt-get. Standard input is empty, so a question about a conffile is an error."""
+    # A test changes packages faster than systemd allows: it refuses a sixth start within 10 s.
+    node.check("! systemctl -q is-active corosync || systemctl reset-failed corosync")
     output = node.check(f"apt-get -y --no-install-recommends -o Dpkg::Use-Pty=0 {arguments}")
     assert node.check("dpkg --audit") == ""
     return output
@@ -179,6 +181,7 @@ def apt(node: Container, arguments: str) -> str:
 
 def software(node: Container) -> str:
     """Return the name of the package whose daemon is running as corosync.service."""
+    node.check("systemctl status corosync")  # if it is not, this shows why
     program = node.check("readlink /proc/$(systemctl show -P MainPID corosync)/exe")
     if program.startswith("/usr/bin/python3"):
         return "unisono-corosync"
