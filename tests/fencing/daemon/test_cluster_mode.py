@@ -282,6 +282,8 @@ async def test_failed_component_is_reported_to_the_event_loop(
             assert (await reports.get())["exception"].args == ("injected",)
     finally:
         await mode.close()
+        # A cancelled write goes on in its thread, and must end before `tmp_path` is removed.
+        await asyncio.get_running_loop().shutdown_default_executor()
 
 
 # -- Configuration ---------------------------------------------------------------------------------
