@@ -201,6 +201,12 @@ def test_bootstrap_is_repeated_once_wiped_members_fill_every_place() -> None:
     assert view.record.configuration.cluster == b"new cluster"
 
 
+def test_repeated_bootstrap_issues_higher_tokens_although_the_clock_is_behind() -> None:
+    """The wiped members may have seen the first record commit, and granted locks."""
+    view = start(founder("a", voters("abc", token_base=5_000)), wiped("b"), wiped("c"))
+    assert view.record.configuration.token_base == 5_000 + 2**32
+
+
 @pytest.mark.parametrize("seed", [0, 500])
 def test_member_of_two_bootstraps_counts_only_for_the_one_that_it_stored(seed: int) -> None:
     """For all that a knows, d and e have seen its record commit and are serving."""

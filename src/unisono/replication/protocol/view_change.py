@@ -517,8 +517,8 @@ def plan_bootstrap(
     if donor is None:
         return NO_INTACT_LOG
     token_base, predecessor, is_restored = proposal.wall_time_us, b"", False
-    if restored:
-        source = reports[donor].configurations[-1]
+    # Even a provisional record may have committed elsewhere, and its tokens must not repeat.
+    for source in reports[donor].configurations[-1:]:
         token_base = source.next_token_base(reports[donor].head.index, proposal.wall_time_us)
         predecessor, is_restored = source.predecessor, source.is_restored
     configuration = Configuration(
