@@ -190,3 +190,21 @@ def test_write_in_memory_survives_on_a_primary_that_has_diverged() -> None:
         Step(Action.KILL, (2,)),
     )
     run_plan(CLUSTERS["memory"]._replace(steps=steps))
+
+
+@pytest.mark.xfail(
+    strict=True,
+    raises=pytest.RaisesExc(Violation, match=r"^liveness.*members \[3, 4\]"),
+    reason="until the commit of a promotion is on disk, a restarted voter needs the old voters too",
+)
+def test_new_voters_serve_after_a_power_cut_that_follows_a_promotion() -> None:
+    """Spare 4 replaces voter 2 during a write. Within the next tick, the three others fail."""
+    steps = (
+        Step(Action.RECOVER, pause=1),
+        Step(Action.WRITE, (1,), 1),
+        Step(Action.STOP, (2,)),
+        Step(Action.POWER_OFF, (1, 3, 4)),
+        Step(Action.START, (3, 4)),
+        Step(Action.EXPECT_SERVICE),
+    )
+    run_plan(SMALL_WINDOW._replace(members=4, spares=1, steps=steps))
