@@ -45,6 +45,7 @@ LATE_PACKETS = pytest.mark.xfail(
 KNOWN_FAILURES = {
     "delayed-node-outlasts-the-timers": LATE_PACKETS,
     "delayed-node-outlasts-the-timers-on-knet": LATE_PACKETS,
+    "delayed-node-outlasts-the-timers-on-ust": LATE_PACKETS,
     "delayed-node-stalls-the-majority": pytest.mark.xfail(
         strict=True,
         raises=pytest.RaisesExc(Violation, match="^service"),
