@@ -274,7 +274,8 @@ class Replica:
     def discard_state(self) -> None:
         """Replace the local state with another replica's, because it is known to be wrong.
 
-        The call does not wait. `is_synced` is False until the replacement has arrived.
+        The call does not wait. Until the replacement has arrived, `is_synced` is False and `commit`
+        waits, even if it was called earlier. That needs another replica with an intact state.
 
         Raises:
             UsageError: If the replica belongs to the parent of this process.
