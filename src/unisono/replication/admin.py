@@ -200,7 +200,7 @@ def parse_request(request: object) -> tuple[str, tuple[Any, ...], float | None]:
     try:
         method, arguments, timeout = convert(request, tuple[str, object, float | None])
         return method, convert(arguments, REQUESTS[method].arguments), timeout
-    except (KeyError, ValidationError) as error:
+    except (KeyError, ValidationError, UnicodeError) as error:  # the last for a lone surrogate
         raise UsageError(f"invalid administrative request: {error}") from None
 
 

@@ -133,6 +133,7 @@ def test_writer_validates_against_the_declared_type() -> None:
         (Session, Session("ann"), r"not a valid Session.*\$\.user"),
         (Circle, Circle(0), ">= 1"),
         (int, True, "got `bool`"),
+        (int, "\ud800", "not a valid int"),
         (datetime, "2026-01-02T03:04:05", "got `str`"),
         (list[int], [object()], "object cannot be replicated"),
         (complex, 1, "complex is not supported"),
@@ -146,6 +147,8 @@ def test_writer_validates_against_the_declared_type() -> None:
 def test_reader_reports_a_value_that_does_not_fit() -> None:
     with pytest.raises(UsageError, match="stored value is not a valid Session"):
         Codec(Session).decode(encode_value({"user": 1}))
+    with pytest.raises(UsageError, match="stored value is not a valid int"):
+        Codec(int).decode(encode_value("\ud800"))
     with pytest.raises(UsageError, match="malformed"):
         decode_value(b"\xc1")
 

@@ -69,7 +69,7 @@ def request(options: Namespace, method: str, arguments: tuple[object, ...], resu
         return convert(response.get("result"), result)
     except NotRunning:
         raise NotRunning(f"no member is running in {options.path}: start it first") from None
-    except ValidationError as error:
+    except (ValidationError, UnicodeError) as error:
         raise WireError(f"{endpoint.name} sent an invalid response: {error}") from error
 
 

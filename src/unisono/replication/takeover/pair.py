@@ -302,7 +302,7 @@ class ReportFile:
             boot, _, data = os.read(descriptor, _RECORD_BYTES_MAX).partition(b"\n")
             is_current = boot == self._boot
             return msgspec.json.decode(data, type=FencingReport) if is_current else FencingReport()
-        except msgspec.DecodeError as reason:
+        except (msgspec.DecodeError, UnicodeError) as reason:
             raise OSError(f"{self._path} is invalid: {reason}") from None
         finally:
             os.close(descriptor)

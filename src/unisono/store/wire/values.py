@@ -143,7 +143,7 @@ class Schema:
             parsed = msgspec.convert(
                 plain, self._type, builtin_types=_NOT_FROM_STRINGS, dec_hook=_build_custom
             )
-        except msgspec.ValidationError as error:
+        except (msgspec.ValidationError, UnicodeError) as error:
             raise UsageError(f"the value is not a valid {self._name}: {error}") from error
         if parsed == value:
             return plain
@@ -162,7 +162,7 @@ class Schema:
             return plain
         try:
             return msgspec.convert(plain, self._type, dec_hook=_build_custom)
-        except msgspec.ValidationError as error:
+        except (msgspec.ValidationError, UnicodeError) as error:
             raise UsageError(f"the stored value is not a valid {self._name}: {error}") from error
 
 

@@ -28,6 +28,7 @@ from unisono.replication.admin import (
     SOCKET_NAME,
     Downloads,
     admin_endpoint,
+    parse_request,
 )
 from unisono.store.server.gateway import local
 from unisono.store.wire.addresses import OWNER_SOCKET
@@ -100,6 +101,13 @@ async def test_malformed_requests_are_counted_and_dropped(tmp_path: Path) -> Non
                 assert b"malformed request" in await loop.sock_recv(stream, 1_000)
         assert await ask(tmp_path) == "x"
     assert server.counters == {"malformed_requests": len(requests)}
+
+
+@pytest.mark.parametrize("fields", [["status", [], "\ud800"], ["download", ["\ud800", 0], None]])
+def test_lone_surrogate_in_place_of_another_type_is_an_invalid_request(fields: list[Any]) -> None:
+    """JSON can carry one, and msgspec reports it with an error of another class."""
+    with pytest.raises(UsageError, match="invalid administrative request"):
+        parse_request(fields)
 
 
 async def test_idle_clients_are_limited_and_dropped(

@@ -106,5 +106,5 @@ def decode_overview(data: bytes) -> Overview:
     """Decode a member's answer. Raises WireError if it is malformed."""
     try:
         return msgpack.decode(data, type=Overview)
-    except (DecodeError, TypeError) as error:
+    except (DecodeError, UnicodeError, TypeError) as error:
         raise WireError(f"the member's status has an unknown format: {error}") from None
