@@ -187,6 +187,9 @@ def test_cache_survives_one_member_and_times_out_without_quorum() -> None:
         assert cache.get("count") == 300
 
         cluster.kill(1)
+        with pytest.raises(blocking.Unavailable):
+            cache_on(cluster.sockets, REQUEST_TIMEOUT=0.5, READS="linearizable").get("count")
+        # If the survivor is the primary, it could answer until its lease of 70 ms ran out.
         impatient = cache_on(cluster.sockets, REQUEST_TIMEOUT=0.5)
         with pytest.raises(blocking.Unavailable):
             impatient.get("count")
