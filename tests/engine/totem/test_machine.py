@@ -662,6 +662,34 @@ def test_leave_forwards_a_held_token_only_once() -> None:
     assert sum(isinstance(effect, SendTo) for effect in one.drain()) == 1
 
 
+@in_one_test("state", [State.OPERATIONAL, State.GATHER, State.COMMIT, State.RECOVERY])
+def test_leave_is_logged_until_a_ring_without_its_sender_is_installed(state: State) -> None:
+    """A peer's join can overtake the leave. The clean stop must not be reported as a failure."""
+    ring = Ring(3)
+    ring.form()
+    delayed: list[Join] = []
+
+    def delay_leave(_source: int, target: int, message: RingMessage) -> bool:
+        if target == 2 and isinstance(message, Join) and message.leave:
+            delayed.append(message)
+            return True
+        return False
+
+    ring.lose = delay_leave
+    ring.submit(3, Leave())
+    ring.run_until(lambda: bool(delayed) and ring.machines[2].state is state)
+    assert ring.machines[2].members == (1, 2, 3)
+    ring.inject(2, wire.encode_join(delayed[0]))
+    assert [entry.a for entry in ring.logged(2, LogEvent.NODE_LEAVING)] == [3]
+
+    del ring.machines[3]
+    ring.form()
+    ring.start(3)
+    ring.form()
+    ring.inject(2, wire.encode_join(delayed[0]))
+    assert len(ring.logged(2, LogEvent.NODE_LEAVING)) == 1  # node 3 has returned since
+
+
 def test_leave_survives_one_lost_datagram() -> None:
     ring = Ring(3)
     ring.form()

@@ -296,8 +296,6 @@ class Ring:
             self._log(LogEvent.JOIN_IGNORED, join.system_from, join.ring_seq)
         elif self._is_fresh(join):
             self._log(LogEvent.JOIN_HEARD, join.system_from, join.ring_seq)
-            if join.leave:
-                self._log(LogEvent.NODE_LEAVING, join.system_from)
             self.backoff.proposers.add(join.system_from)
             if join.system_from in self.members:
                 self.backoff.end_delay(join.proc, now)
@@ -318,6 +316,10 @@ class Ring:
 
     def _on_leave(self, leave: Join, now: Nanos) -> None:
         node = leave.system_from
+        # A peer's join may have overtaken the leave. The node has stopped cleanly all the same.
+        ends_membership = node in self.members and leave.ring_seq >= self._regular.ring.seq
+        if ends_membership or self._is_fresh(leave):
+            self._log(LogEvent.NODE_LEAVING, node)
         is_new = self.leases.gate.release(node, leave.ring_seq) and node in self.members
         if is_new and self._ordering.may_carry:
             # A member that has missed it would wait a whole term. Corosync might take the copy
