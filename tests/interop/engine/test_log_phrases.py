@@ -88,6 +88,9 @@ def test_changes_of_membership(make_lab: MakeLab, blackbox: str) -> None:
     lab = make_lab(
         "cuu",
         totem={"token": 3000, "token_warning": 0},
+        # Corosync's default. Without it, a busy host can interrupt node 3 between its leave
+        # messages for so long that a new ring forms first, and either daemon then logs a failure.
+        system={"sched_rr": "yes"},
         logging={"blackbox": blackbox},
         quorum="expected_votes: 5\n",
     )
