@@ -17,7 +17,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-PINNED: Final = "d90ebc8819281b554ded63cb72657dca557d83a9"
+PINNED: Final = "2c48491d1f063a696ac3a02a2d2dd326cf795832"
 """The commit of the previous release. See "Making a release" in CONTRIBUTING.md."""
 RELEASE_0_5: Final = "d90ebc8819281b554ded63cb72657dca557d83a9"
 """The commit of 0.5.0, the last release with only level 4 of the store and level 5 of fencing."""
