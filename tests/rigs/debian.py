@@ -13,7 +13,8 @@ CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "unison
 CLUSTER = (
     "corosync", "corosync-qdevice", "dbus", "dlm-controld", "iproute2", "logrotate", "pacemaker",
     "pacemaker-cli-utils", "pcs", "procps", "python3-cryptography", "python3-h11",
-    "python3-msgspec", "python3-prometheus-client", "python3-rich", "sbd", "systemd-sysv",
+    "python3-lazy-loader", "python3-msgspec", "python3-prometheus-client", "python3-psutil",
+    "python3-rich", "sbd", "systemd-sysv",
 )  # fmt: skip
 """Debian's cluster stack, and what Unisono's packages depend on."""
 CLUSTER_UNITS = "corosync corosync-qdevice dlm pacemaker pcsd pcsd-ruby sbd sbd_remote"
