@@ -158,17 +158,6 @@ def _control_messages() -> dict[str, bytes]:
     }
 
 
-def describe_store_vote() -> Iterator[str]:
-    """Describe what ring level 3 adds."""
-    report = health.Report(store_quorum=2, is_store_guest=True)
-    yield f"health report: {health.encode_report(health.Envelope(ONE, 2, 3, report)).hex()}"
-
-
-def describe_token_rules() -> Iterator[str]:
-    """Describe what members expect of each other from ring level 4, which changes no layout."""
-    yield f"token bytes: {TOKEN_BYTES_MAX}"
-
-
 def describe_ring_protocol() -> Iterator[str]:
     yield from _hex(_ring_messages() | _transport_packets() | _control_messages())
     yield from _fingerprints()
@@ -199,6 +188,9 @@ def describe_ring_protocol() -> Iterator[str]:
     yield _definitions("relay", stream, "RELAY_OFFER")
     relay_types = stream.DATAGRAM_KIND, stream.RELAY_DATA, stream.RELAY_POLL, stream.RELAY_CREDIT
     yield f"relay types: {stream.RELAY_OFFER!r} {' '.join(map(str, relay_types))}"
+    vote = health.Report(store_quorum=2, is_store_guest=True)
+    yield f"health report: {health.encode_report(health.Envelope(ONE, 2, 3, vote)).hex()}"
+    yield f"token bytes: {TOKEN_BYTES_MAX}"
 
 
 def describe_stream_protocol() -> Iterator[str]:
@@ -259,9 +251,7 @@ def list_events() -> Iterator[str]:
 
 Describe = Callable[[], Iterator[str]]
 LAYOUTS: dict[str, Describe] = {
-    "ring-level-2.txt": describe_ring_protocol,
-    "ring-level-3.txt": describe_store_vote,
-    "ring-level-4.txt": describe_token_rules,
+    "ring-level-4.txt": describe_ring_protocol,
     f"stream-level-{stream.STREAM_LEVELS.high}.txt": describe_stream_protocol,
     f"blackbox-{dump.VERSION}-dump-{dump.VERSION}.txt": describe_blackbox,
 }

@@ -13,7 +13,7 @@ RTR_ENTRIES_MAX: Final = 30
 STORED_MESSAGES_MAX: Final = 16_384
 """Maximum number of messages stored per ring (QUEUE_RTR_ITEMS_SIZE_MAX)."""
 TOKEN_BYTES_MAX: Final = 13_500
-"""Maximum accepted size of a regular token. Release 0.5.0 accepts 1,500 bytes."""
+"""Maximum accepted size of a regular token."""
 CARGO_BYTES_MAX: Final = 1_024
 """Maximum size of the messages that a token carries. Encrypted, it still fits an MTU of 1280."""
 WIDE_CARGO_BYTES_MAX: Final = 12_000

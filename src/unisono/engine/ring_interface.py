@@ -61,12 +61,11 @@ class SyncFinished:
     """Notification that the services have synchronised on `ring` and normal traffic may resume.
 
     `all_unisono` is True if all members are known to run Unisono. Every member computes the same
-    value, and the same `level` of the ring's formats.
+    value.
     """
 
     all_unisono: bool
     ring: RingId
-    level: int = 0
 
 
 @event

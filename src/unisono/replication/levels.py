@@ -19,7 +19,7 @@ from unisono._base.levels import Levels
 LEVELS: Final = Levels(4, 5)
 """The format levels that this release can share with members and clients."""
 READ_LEASE_LEVEL: Final = 5
-"""The level from which all replicas keep the promises of `read_lease`. 0.5.0 makes none."""
+"""The level from which all replicas keep the promises of `read_lease`."""
 RAISE_ADVICE: Final = "start the new release everywhere, and run `unisono admin raise-level`"
 """The remedy for a call that needs a higher level."""
 NO_LEVEL: Final = 0

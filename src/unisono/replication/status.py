@@ -197,7 +197,7 @@ def _list_members(
     running[core.state.member] = core.settings.name, core.settings.is_durable
     versions = {each.member: (each.release, each.levels) for each in core.peers.values()}
     versions[core.state.member] = core.settings.release, core.settings.levels
-    machines = {each.member: each.reserved for each in core.peers.values()}
+    machines = {each.member: each.machine for each in core.peers.values()}
     machines[core.state.member] = core.settings.machine
     present = _find_present(core) - find_slow_disks(core, expected_index)
     lags = _measure_lags(core, expected_index) if expected_index else {}

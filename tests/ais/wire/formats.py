@@ -39,6 +39,10 @@ REQUESTS = 1_200
 START_TIME = 1_700_000_000 * SECOND
 
 
+RECORDED_NAMES = {("DoViewChange", "machine"): "reserved"}
+"""What the recordings call a field that has been renamed. Only its position is encoded."""
+
+
 def describe(*roots: Any) -> list[str]:
     """Return one line for each record and enumeration that the types in `roots` can contain."""
     lines: dict[Any, str] = {}
@@ -61,7 +65,10 @@ def describe(*roots: Any) -> list[str]:
             return [f"{each.name}={each.value}" for each in kind]
         tag = getattr(getattr(kind, "__struct_config__", None), "tag", None)
         hints = get_type_hints(kind)
-        fields = [f"{field}: {name(hints[field])}" for field in kind.__match_args__]
+        fields = [
+            f"{RECORDED_NAMES.get((kind.__name__, field), field)}: {name(hints[field])}"
+            for field in kind.__match_args__
+        ]
         return fields if tag is None else [f"tag={tag}", *fields]
 
     for root in roots:

@@ -18,7 +18,6 @@ from unisono._base.ids import SECOND, NodeId
 from unisono._base.log_events import LogEvent
 from unisono.engine.ring_interface import Multicast
 from unisono.engine.services import ServiceManager
-from unisono.engine.services import reload as reload_module
 from unisono.engine.wire.ipc import votequorum as ipc
 from unisono.engine.wire.service.cfg import KillNode, encode_killnode
 from unisono.engine.wire.service.header import GROUP_SERVICES
@@ -358,21 +357,6 @@ def test_node_follows_its_own_file_after_corosync_has_joined() -> None:
     site.write(FOUR)
     site.wait()
     assert (site.sizes()[2], site.awaited(3)) == (4, None)
-
-
-def test_reports_of_the_previous_release_complete_the_reload(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    def without_rules(report: Report) -> bytes:
-        if report.body.get("rules") and len(report.body["rules"].votes) == 3:
-            del report.body["rules"]
-        return encode_report(report)
-
-    monkeypatch.setattr(reload_module, "encode_report", without_rules)
-    site = vetoed(THREE, FOUR, 1, 2)
-    site.write(FOUR)
-    site.wait()
-    assert (site.sizes(), site.awaited(1)) == ([4] * 3, None)
 
 
 def test_cluster_without_a_nodelist_keeps_its_quorum() -> None:

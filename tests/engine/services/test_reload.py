@@ -33,6 +33,7 @@ from unisono.engine.wire.service.extension import encode_reload
 from unisono.engine.wire.service.header import GROUP_EXTENSION, GROUP_SERVICES
 from unisono.engine.wire.service.reload import (
     Proposal,
+    QuorumRules,
     Report,
     decode_reload,
     encode_proposal,
@@ -525,7 +526,8 @@ def test_own_votes_are_not_a_difference_in_settings() -> None:
 # -- wire format -------------------------------------------------------------------------------
 
 
-BODY = {"applied": [["a", "b", "c"]], "pending": [], "problems": ["p"]}
+RULES = QuorumRules(7, 1, 0, is_pair=False, is_new=False, votes=())
+BODY = {"applied": [["a", "b", "c"]], "pending": [], "problems": ["p"], "rules": RULES}
 
 
 def test_report_round_trips_and_rejects_truncation() -> None:
@@ -561,6 +563,7 @@ def test_oversized_report_is_truncated_and_flagged() -> None:
         b"",
         b"[]",
         b"{",
+        b"{}",
         b'{"applied": 1}',
         b'{"applied": [["a", "b"]]}',
         b'{"applied": [["a", "b", 3]]}',
@@ -573,4 +576,4 @@ def test_oversized_report_is_truncated_and_flagged() -> None:
 def test_malformed_report_body_is_rejected(body: bytes) -> None:
     head = encode_report(Report(NodeId(1), 1, True, {}))[:12]
     with pytest.raises(WireError):
-        decode_reload(head + body)
+        decode_reload(head + body.replace(b'{"', b'{"rules": [7, 1, 0, 0, 0], "'))

@@ -221,7 +221,7 @@ def test_different_quorum_options_veto_the_reload(options: str) -> None:
     assert "node 1 has nodes 1, 2, auto_tie_breaker (lowest)" in outcome["vetoes"]["2"]
 
 
-def test_quorum_rules_keep_the_format_of_ring_level_2() -> None:
+def test_quorum_rules_keep_their_released_format() -> None:
     rules = quorum_rules(load(file("11", LAST_MAN + TIE), 1))
     assert repr(rules) == "([(1, 1), (2, 1)], 2, False, 0, True, 'lowest', (10000000000,))"
 

@@ -47,13 +47,11 @@ class Ring(Harness[Totem]):
         settings: RingSettings = SETTINGS,
         all_unisono: bool = False,
         known: Collection[int] | None = None,
-        level: int = 0,
     ) -> None:
         """Start `count` nodes, whose nodelist is `known`."""
         super().__init__()
         self.known = None if known is None else [*map(NodeId, known)]
         self.all_unisono = all_unisono
-        self.level = level
         self.stored: dict[int, int] = {}
         self.deliveries: dict[int, list[tuple[int, bytes]]] = {}
         self.views: dict[int, list[ConfigurationChanged]] = {}
@@ -104,7 +102,7 @@ class Ring(Harness[Totem]):
                 self.views[number].append(effect)
                 self.events[number].append(effect)
                 if effect.kind is ConfigurationKind.REGULAR and self.auto_sync:
-                    finished = SyncFinished(self.all_unisono, effect.ring, self.level)
+                    finished = SyncFinished(self.all_unisono, effect.ring)
                     self.machines[number].submit(finished, self.now)
             case Log():
                 self.log_events[number].append(effect)

@@ -11,7 +11,6 @@ from unisono._base.ids import MS, NodeId, RingId, RingSeq
 from unisono.engine.totem import wire
 from unisono.engine.totem.ordering import Slices
 from unisono.engine.totem.sort_queue import SortQueue
-from unisono.engine.wire.announcement import WIDE_TOKEN_LEVEL
 
 ONE = NodeId(1)
 FRAGMENTING_MTU = 65_000
@@ -28,11 +27,10 @@ class TalkingRing(Ring):
         size: int = 250,
         *,
         all_unisono: bool = True,
-        level: int = 0,
         mtu_bytes: int = SETTINGS.net_mtu_bytes,
     ) -> None:
         settings = replace(SETTINGS, merge_ns=30 * MS, net_mtu_bytes=mtu_bytes)
-        super().__init__(count, settings=settings, all_unisono=all_unisono, level=level)
+        super().__init__(count, settings=settings, all_unisono=all_unisono)
         self.size = size
         self.offered: Counter[int] = Counter()
         self.seen: list[wire.RingMessage] = []
@@ -99,17 +97,17 @@ def test_full_token_is_unloaded_without_gaps() -> None:
 
 
 @pytest.mark.parametrize(
-    ("level", "mtu_bytes", "is_carried"),
+    ("all_unisono", "mtu_bytes", "is_carried"),
     [
-        (WIDE_TOKEN_LEVEL, FRAGMENTING_MTU, True),
-        (WIDE_TOKEN_LEVEL - 1, FRAGMENTING_MTU, False),
-        (WIDE_TOKEN_LEVEL, SETTINGS.net_mtu_bytes, False),
+        (True, FRAGMENTING_MTU, True),
+        (False, FRAGMENTING_MTU, False),
+        (True, SETTINGS.net_mtu_bytes, False),
     ],
 )
-def test_wide_token_needs_the_level_and_a_transport_that_fragments(
-    level: int, mtu_bytes: int, is_carried: bool
+def test_wide_token_needs_unisono_peers_and_a_transport_that_fragments(
+    all_unisono: bool, mtu_bytes: int, is_carried: bool
 ) -> None:
-    ring = TalkingRing(size=1_200, level=level, mtu_bytes=mtu_bytes)
+    ring = TalkingRing(size=1_200, all_unisono=all_unisono, mtu_bytes=mtu_bytes)
     ring.talk(5)
     assert any(map(is_loaded, ring.seen)) == is_carried
     assert bool(ring.count(wire.Mcast)) != is_carried
@@ -117,7 +115,7 @@ def test_wide_token_needs_the_level_and_a_transport_that_fragments(
 
 
 def test_ring_survives_a_path_that_drops_wide_tokens() -> None:
-    ring = TalkingRing(size=1_200, level=WIDE_TOKEN_LEVEL, mtu_bytes=FRAGMENTING_MTU)
+    ring = TalkingRing(size=1_200, mtu_bytes=FRAGMENTING_MTU)
     views = len(ring.views[1])
     ring.lose = lambda _s, _t, message: is_loaded(message)
     ring.talk(5)

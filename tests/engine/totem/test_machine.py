@@ -1395,11 +1395,14 @@ def test_idle_ring_keeps_rotating_and_sends_merge_detects() -> None:
     assert merge
 
 
-@in_one_test("count, listed, is_sent", [(5, 5, True), (6, 7, True), (6, 6, False)])
-def test_large_ring_sends_merge_detects_only_while_a_node_is_missing(
-    count: int, listed: int, is_sent: bool
+@in_one_test(
+    "count, listed, all_unisono, is_sent",
+    [(5, 5, False, True), (5, 5, True, False), (6, 7, True, True), (6, 6, True, False)],
+)
+def test_merge_detects_are_sent_only_beside_corosync_or_while_a_node_is_missing(
+    count: int, listed: int, all_unisono: bool, is_sent: bool
 ) -> None:
-    ring = Ring(count, all_unisono=True, known=range(1, listed + 1))
+    ring = Ring(count, all_unisono=all_unisono, known=range(1, listed + 1))
     ring.form()
     ring.run(500)
     before = ring.machines[1].counters["merge_detects_sent"]

@@ -1,4 +1,4 @@
-"""Revocations across an upgrade and a restore, with real members."""
+"""Revocations across an import and a restore, with real members."""
 
 import json
 from pathlib import Path
@@ -6,11 +6,10 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-import unisono
 from tests.rigs.processes.members import command, member
 from tests.store.embedded.cluster import unique_addresses
 from unisono import Counter, PermissionDenied, StorageError, UsageError, admin, blocking
-from unisono._os.command import EXIT_REFUSED, EXIT_USAGE
+from unisono._os.command import EXIT_REFUSED
 from unisono._os.linux.key_file import write_key_file
 from unisono.store.server.certificates import NEVER, Authority
 from unisono.store.server.gateway.listeners import create_member_context
@@ -47,27 +46,13 @@ def run(*arguments: str) -> str:
     return result.stdout
 
 
-def test_old_list_is_refused_until_it_has_been_imported(
-    address: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_list_of_revocations_is_imported(address: str) -> None:
     for file, name in ("web", "web"), ("leaked", "cron"), ("cron", "cron"):
         issue(file, name)
     serial = x509.load_pem_x509_certificate(Path("leaked").read_bytes()).serial_number
     entries = [f"cron:{serial:x}", "web"]
-    Path("key.revoked").write_text(f"{entries[0]}\n\n web\n")
+    Path("list").write_text(f"{entries[0]}\n\n web\n")
     options = "--key-file", "key", "--data-dir", "data", "--serve"
-
-    def assert_refused(*more: str) -> None:
-        result = command("member", *options, address, *more)
-        assert result.returncode == EXIT_USAGE
-        assert "unisono admin revocations DATA_DIR --import FILE" in result.stderr
-
-    assert_refused()
-    Path("key.revoked").rename("list")
-    assert_refused("--revoked-file", "list")
-    with monkeypatch.context() as patch:
-        patch.setenv("UNISONO_MEMBER_REVOKED_FILE", "not-yet-there")
-        assert_refused()
     with member(*options, f"unix:{Path.cwd()}/socket") as running:
         assert command("admin", "revocations", "data", "--import", "typo").returncode == 1
         assert json.loads(run("revocations", "data", "--import", "list", "--json")) == entries
@@ -79,13 +64,6 @@ def test_old_list_is_refused_until_it_has_been_imported(
         assert "not of 'web'" in command("admin", "revoke", "data", "web", "--only", "cron").stderr
         assert run("revoke", "data", "cron", "--only", "leaked", "--undo") == "REVOKED\nweb\n"
         assert is_admitted(address, "leaked")
-
-
-async def test_embedded_member_refuses_an_old_list(address: str) -> None:
-    Path("key.revoked").touch()  # noqa: ASYNC240  # the member has not started yet
-    async with unisono.embedded("shop", key_file="key", data_dir="data") as node:
-        with pytest.raises(UsageError, match=r"key\.revoked is no longer read"):
-            await node.admin.serve(address).__aenter__()
 
 
 def test_restore_needs_a_new_key_or_consent(address: str) -> None:

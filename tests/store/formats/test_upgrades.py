@@ -205,7 +205,7 @@ def test_calls_with_a_key_wait_for_level_5(monkeypatch: pytest.MonkeyPatch) -> N
                 await jobs.put("job", key=1)
             with pytest.raises(UsageError, match=r"needs format level 5, .* 4: .* raise-level"):
                 await anext(events)
-            with pytest.raises(UsageError, match=r"no query Dict.later: .* raise-level"):
+            with pytest.raises(UsageError, match=r"no query Dict.later: check its release"):
                 await client._session.read("Dict", "items", "later")
             driver = members.gateways[1].member.driver
             driver.core.settings = replace(driver.core.settings, levels=Levels(4, 5))

@@ -17,7 +17,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
-from unisono._base.errors import ClusterError, CsError, UnisonoError, UsageError, WireError
+from unisono._base.errors import ClusterError, CsError, UnisonoError, UsageError
 from unisono._base.ids import SECOND
 from unisono._base.levels import Levels
 from unisono._os.command import EXIT_FAILED, CommandParser, add_instance, printable, report_error
@@ -147,10 +147,7 @@ def read_status(instance: str | os.PathLike[str] | None = None) -> dict[str, Any
         ClusterTimeout: If it does not respond.
         WireError: If its response is invalid, or has an unknown format.
     """
-    status = daemon_status.read_status(ais_status_endpoint(find_instance(instance)))
-    if "versions" not in status.get("ais", ()):
-        raise WireError("unisono-aisd's status has an unknown format: it states no version")
-    return status
+    return daemon_status.read_status(ais_status_endpoint(find_instance(instance)))
 
 
 def format_status(status: dict[str, Any]) -> Iterator[str]:

@@ -70,9 +70,9 @@ class Postponement:
         self.files = dict.fromkeys(nodes, running) | self.files
 
     def record(self, reports: Mapping[NodeId, Report], running: QuorumRules) -> None:
-        """Remember the files in `reports`. Release 0.5.0 does not describe its own."""
+        """Remember the files in `reports`."""
         for node, report in reports.items():
-            rules = report.body.get("rules", running)
+            rules = report.body["rules"]
             # A node that has restarted with a new file no longer reports it as new.
             known = self.files.get(node, rules)
             if rules.fingerprint != running.fingerprint and known != rules:

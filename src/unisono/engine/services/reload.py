@@ -307,7 +307,7 @@ class Reload:
         """
         postponement, body = self.postponement, report.body
         state = self._context.find(Votequorum).state
-        if "rules" not in body or state.verdict.quorate:
+        if state.verdict.quorate:
             return
         # If this node has started with the new file, the others' expected votes are the old ones.
         # With those, a minority of the new nodelist would be quorate.
@@ -510,7 +510,7 @@ class Reload:
         was_pending = postponement.is_pending
         postponement.record(reports, self._rules())
         postponement.obstacles = obstacles
-        may_end = any(report.body.get("may_end", True) for report in reports.values())
+        may_end = any(report.body["may_end"] for report in reports.values())
         if not postponement.absent or (may_end and not decision.vetoes):
             postponement.forget_absent()
             if not obstacles:
@@ -893,13 +893,10 @@ def find_obstacles(reports: Reports, decision: Decision) -> dict[NodeId, str]:
     """
     bodies = {node: report.body for node, report in reports.items()}
     if decision.vetoes:
-        is_refused = any(body.get("is_refused") for body in bodies.values())
+        is_refused = any(body["is_refused"] for body in bodies.values())
         if is_refused and not any(body["applied"] for body in bodies.values()):
             return {}
         return {node: _printable(reason) for node, reason in decision.vetoes.items()}
-    # Release 0.5.0 would apply its file at every repetition, and undo commands each time.
-    if not all("rules" in body for body in bodies.values()):
-        return {}
     versions = {
         node: (bodies[node]["config_version"], bodies[node]["settings"])
         for node in sorted(bodies.keys() - decision.removed)

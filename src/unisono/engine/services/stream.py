@@ -45,7 +45,6 @@ from unisono.engine.services.service import (
     ServiceContext,
 )
 from unisono.engine.wire import stream_protocol as stream
-from unisono.engine.wire.announcement import STORE_VOTE_LEVEL
 from unisono.engine.wire.ipc.cpg import Fragment
 from unisono.engine.wire.service import extension
 from unisono.engine.wire.service.cpg import McastHeaders, PartialMcast
@@ -489,8 +488,7 @@ class Stream(Service):
 
     def _publish_vote(self) -> None:
         """Notify the health monitor, unless a member would ignore votes and choose another ring."""
-        is_shared = self.context.level >= STORE_VOTE_LEVEL
-        quorum = max(self._store_quorums.values(), default=0) if is_shared else 0
+        quorum = max(self._store_quorums.values(), default=0) if self.context.all_unisono else 0
         if quorum != self._published_quorum:
             self._published_quorum = quorum
             self.context.effects.append(StoreVote(quorum, is_guest=True))

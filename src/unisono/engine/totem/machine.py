@@ -377,7 +377,7 @@ class Totem:
         ring = self._ring
         self._delivery.sync_finished(request.ring)
         if request.ring == ring.id and ring.state is State.OPERATIONAL:
-            ring.sync_finished(request.level, now)
+            ring.sync_finished(now, all_unisono=request.all_unisono)
             self._visit.sync_finished(request, now)
 
     # -- dispatch ---------------------------------------------------------------------------------

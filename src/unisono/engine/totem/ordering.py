@@ -47,7 +47,6 @@ from unisono.engine.totem.wire import (
     encode_mcast_header,
     encode_slices,
 )
-from unisono.engine.wire.announcement import WIDE_TOKEN_LEVEL
 
 U32: Final = 0xFFFF_FFFF
 GAPS_SCANNED_MAX: Final = 256
@@ -87,7 +86,7 @@ class Ordering:
     __slots__ = (
         "_context", "_delivery", "_effects", "all_unisono", "congestion", "flow", "had_unsafe",
         "is_leaving", "is_operational", "is_optimized", "last_aru", "last_origin", "last_seq",
-        "level", "may_carry", "members", "own_high", "queue", "recovery", "retransmission",
+        "may_carry", "members", "own_high", "queue", "recovery", "retransmission",
         "sent_bytes", "seq_unchanged", "store", "successor", "sync_queue", "syncing", "this_seqno",
         "token_seq", "was_loaded",
     )  # fmt: skip
@@ -107,8 +106,6 @@ class Ordering:
         self.is_operational = False
         self.is_leaving = False
         self.all_unisono = False
-        self.level = 0
-        """The ring's level, which is 0 until the services are in sync."""
         self.is_optimized = False
         self.may_carry = self.was_loaded = False
         self.successor = context.me
@@ -143,7 +140,6 @@ class Ordering:
         self.retransmission.begin(len(members), now, may_slice=recovery.may_slice)
         self.flow.my_trc = self.flow.my_pbl = 0
         self._set_all_unisono(all_unisono=False)
-        self.level = 0
 
     def begin_sync(self) -> None:
         """End recovery and start sending from the sync queue."""
@@ -157,7 +153,7 @@ class Ordering:
         # Ordinary messages submitted during sync go after those that were queued before it.
         self.queue.append_from(self.sync_queue)
         self._set_all_unisono(all_unisono=result.all_unisono)
-        self.may_carry, self.level = result.all_unisono, result.level
+        self.may_carry = result.all_unisono
         if result.all_unisono:
             # New members missed the first fragments, so resend the whole message. Corosync members
             # expect the remaining fragments instead, which new members drop.
@@ -304,7 +300,7 @@ class Ordering:
                 size += len(message.datagram)
                 may_carry = may_carry and message.guarantee != SAFE_WITH_ACKS
         fits = size <= self.congestion.small_bytes or (
-            self.level >= WIDE_TOKEN_LEVEL and self.congestion.allows_wide_token(size)
+            self.all_unisono and self.congestion.allows_wide_token(size)
         )
         if not messages or (may_carry and fits and not token.rtr):
             if not token.cargo:
@@ -732,7 +728,6 @@ class Slices:
         if message.seq in self.unsent or len(self.unsent) >= RTR_ENTRIES_MAX:
             return False
         # Receivers combine the slices of all members, so the size must depend on the frame alone.
-        # Release 0.4.0 slices only frames that exceed a window.
         is_large = len(message.datagram) > WINDOW_BYTES_MIN
         slice_bytes = SLICE_BYTES if is_large else NARROW_SLICE_BYTES
         self.unsent[message.seq] = deque(encode_slices(message, me, slice_bytes))

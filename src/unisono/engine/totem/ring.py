@@ -44,7 +44,6 @@ from unisono.engine.totem.wire import (
     encode_join,
     encode_merge_detect,
 )
-from unisono.engine.wire.announcement import QUIET_LEVEL
 
 LEAVE_COPIES: Final = 2
 """How often the unacknowledged leave message is sent; losing it costs a token timeout."""
@@ -150,10 +149,10 @@ class Ring:
         self.state = state
         action(self, now, subject)
 
-    def sync_finished(self, level: int, now: Nanos) -> None:
+    def sync_finished(self, now: Nanos, *, all_unisono: bool) -> None:
         """Cancel the sync timeout, and tell the leases that clients know the ring."""
         self.leases.on_synced(now)
-        is_quiet = level >= QUIET_LEVEL and self.leases.failover_ns > 0
+        is_quiet = all_unisono and self.leases.failover_ns > 0
         if is_quiet or extra_nodes(self._audience):
             self._effects.append(
                 RingInstalled(self.id, self.members, is_synced=True, is_quiet=is_quiet)
@@ -198,11 +197,11 @@ class Ring:
         if token.seq != self._ordering.last_seq and not token.cargo:
             self._deadlines[Timer.MERGE] = NEVER
             return
-        if self._ordering.level >= QUIET_LEVEL and not token.cargo:
+        if self._ordering.all_unisono and not token.cargo:
             self.pause.tick_early(now)
         if self.id.rep == self._me and self._deadlines[Timer.MERGE] == NEVER:
             nodes = self.known
-            if self._ordering.level >= QUIET_LEVEL:
+            if self._ordering.all_unisono:
                 nodes = nodes or frozenset(self._list_nodes())
             elif not extra_nodes(len(self.members)):
                 nodes = None

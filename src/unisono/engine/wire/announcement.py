@@ -11,14 +11,8 @@ from unisono._base.ids import Buffer
 from unisono._base.levels import Levels, clean_release, common, describe_mismatch
 from unisono._base.version import VERSION
 
-RING_LEVELS: Final = Levels(2, 4)
+RING_LEVELS: Final = Levels(4, 4)
 """The levels of everything that nodes send to each other, beyond what Corosync defines."""
-STORE_VOTE_LEVEL: Final = 3
-"""The level from which daemons consider the store's voters when they choose the ring."""
-QUIET_LEVEL: Final = 4
-"""The ring level from which an idle ring sends no needless merge detects, and fewer pings."""
-WIDE_TOKEN_LEVEL: Final = 4
-"""The level from which the token may carry more messages than fit in one packet."""
 COROSYNC_LEVEL: Final = 0
 """The level of a ring whose members have only Corosync's protocol in common."""
 RING_PROTOCOL: Final = "ring protocol"

@@ -169,11 +169,8 @@ class DoViewChange(_Message, tag=_TAG + 3, frozen=True):
     """The wall time since which it, or the running majority that it joined, has served, or 0."""
     clock_us: Number = 0
     """Its clock at the time of this report, by which the others correct `serving_since_us`."""
-    reserved: bytes = b""
-    """Its `ReplicaSettings.machine`, for diagnostics only. 0.5.0 sends none, and ignores it.
-
-    With another type here, neither 0.3.0 nor this release could read why it is refused.
-    """
+    machine: bytes = b""
+    """Its `ReplicaSettings.machine`, for diagnostics only."""
     was_primary: bool = False
     """Whether it was the primary of the last view in which it took part."""
 

@@ -590,7 +590,7 @@ class ReplicaCore:
             is_current=pair.relies_on(Authority.FENCING),
             serving_since_us=self._serving_since_us,
             clock_us=max(self.steady_time_ns() // 1_000, 0),
-            reserved=settings.machine,
+            machine=settings.machine,
             was_primary=self._was_primary,
         )
 

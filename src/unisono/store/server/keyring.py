@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -19,7 +18,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 from msgspec import Struct, msgpack
 
 from unisono._base.crypto import derive
-from unisono._base.errors import ConfigError, StorageError, UsageError
+from unisono._base.errors import ConfigError, StorageError
 from unisono._os.linux.key_file import read_cluster_key, read_cluster_keys
 from unisono._os.ticks import until_tick
 from unisono.engine.wire.stream_protocol import Verb
@@ -162,15 +161,3 @@ def check_restored_keys(data_dir: Path, keys: Iterable[bytes]) -> None:
                 "a new key. To keep the old credentials, restore with --forget-revocations, or "
                 f"delete {path}"
             )
-
-
-def refuse_old_list(key_file: Path | None, path: Path | None = None) -> None:
-    """Raise UsageError for the list of revoked clients of an earlier release. This blocks."""
-    default = key_file and key_file.with_name(f"{key_file.name}.revoked")
-    if path or (default and os.path.lexists(default)):
-        raise UsageError(
-            f"{path or default} is no longer read, because revocations are kept in the log. To "
-            "import it: (1) on all members, rename it or drop the option that names it, and start "
-            "them with only unix: addresses in --serve; (2) run `unisono admin revocations "
-            "DATA_DIR --import FILE` on one of them; (3) put their TCP addresses back"
-        )

@@ -44,7 +44,7 @@ class SetState(ObjectState):
         check_stored_key(start)
         return [*self._items.read_page(check_prefix(prefix), start), 0]
 
-    @command(level=3)
+    @command()
     def add(self, member: Any) -> bool:
         """Add an element, and return True if it was absent."""
         check_stored_key(member)
@@ -54,7 +54,7 @@ class SetState(ObjectState):
         self._items[member] = b""
         return True
 
-    @command(level=3)
+    @command()
     def discard(self, member: Any) -> bool:
         """Remove an element, and return True if it was present."""
         check_stored_key(member)
@@ -63,7 +63,7 @@ class SetState(ObjectState):
         del self._items[member]
         return True
 
-    @command(level=3)
+    @command()
     def clear(self) -> None:
         """Remove all elements."""
         self._items = KeyTable(self._journal)
@@ -106,7 +106,7 @@ class CounterState(ObjectState):
         self._value = values[-1]
         return values
 
-    @command(level=3, bulk=_add_all)
+    @command(bulk=_add_all)
     def add(self, amount: int = 1) -> int:
         """Add `amount`, which may be negative, and return the new value.
 

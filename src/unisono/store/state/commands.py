@@ -16,7 +16,7 @@ from typing import Any, ClassVar, Final, NamedTuple, NoReturn, TypeVar
 from msgspec import Struct
 
 from unisono._base.errors import QuotaExceeded, UsageError, WireError
-from unisono.replication.levels import RAISE_ADVICE
+from unisono.replication.levels import NO_LEVEL, RAISE_ADVICE
 from unisono.store.state.leases import LeaseTable, ObjectLeases
 from unisono.store.state.operations import Tick
 from unisono.store.state.timers import Timer, Timers
@@ -82,7 +82,9 @@ class QuerySpec(NamedTuple):
     reads_clock: bool
 
 
-def command(*, level: int, bulk: Callable[..., list[Any]] | None = None) -> Callable[[F], F]:
+def command(
+    *, level: int = NO_LEVEL, bulk: Callable[..., list[Any]] | None = None
+) -> Callable[[F], F]:
     """Mark a method as a command. Its name and its arguments appear in the log.
 
     It must be deterministic, and must validate its arguments. If it raises, its changes are rolled
@@ -90,7 +92,7 @@ def command(*, level: int, bulk: Callable[..., list[Any]] | None = None) -> Call
 
     Args:
         level: The format level that introduces it. It is refused below that, because members that
-            lack it would diverge from those that execute it.
+            lack it would diverge from those that execute it. By default, every level has it.
         bulk: A faster replacement for a run of consecutive calls. It receives one list per
             parameter, and returns their results. If it raises, the calls run individually.
     """

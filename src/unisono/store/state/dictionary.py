@@ -211,7 +211,7 @@ class DictState(ObjectState):
         self.history.record(("delete", [], keys, values), token_base, span=len(keys))
         return [*revisions]
 
-    @command(level=3, bulk=_put_all)
+    @command(bulk=_put_all)
     def put(
         self,
         key: Any,
@@ -227,7 +227,7 @@ class DictState(ObjectState):
         keeps_expiry = ttl_ms is None and lease is None
         return self._commit({key: value}, {} if keeps_expiry else {key: (ttl_ms, lease)})
 
-    @command(level=3)
+    @command()
     def update(self, puts: dict[Any, bytes]) -> None:
         """Set several keys in one revision, and keep their expiries."""
         self._charge_keys(len(puts))
@@ -235,7 +235,7 @@ class DictState(ObjectState):
             validate_key(key)
         self._commit(puts, {})
 
-    @command(level=3)
+    @command()
     def transaction(
         self,
         required: dict[Any, int],
@@ -269,7 +269,7 @@ class DictState(ObjectState):
         }
         return self._commit(puts, remaining, [*filter(self._items.__contains__, deletes)])
 
-    @command(level=3)
+    @command()
     def increment(self, key: Any, amount: int, ttl_ms: int | None, creates: bool) -> int | None:
         """Add to an int and return the sum, or None if the key is missing and is not created."""
         validate_key(key)
@@ -294,7 +294,7 @@ class DictState(ObjectState):
 
     # -- commands that delete ----------------------------------------------------------------------
 
-    @command(level=3)
+    @command()
     def delete(self, key: Any, revision: int | None = None) -> bool:
         """Delete a key, unless its revision differs from `revision`. Return True if it went."""
         validate_key(key)
@@ -303,7 +303,7 @@ class DictState(ObjectState):
         self._commit({}, {}, [key])
         return True
 
-    @command(level=3)
+    @command()
     def pop(self, key: Any) -> bytes | None:
         """Delete a key, and return its value or None."""
         validate_key(key)
@@ -311,14 +311,14 @@ class DictState(ObjectState):
             self._commit({}, {}, [key])
         return value
 
-    @command(level=3)
+    @command()
     def clear(self) -> int:
         """Delete all keys, and return their number."""
         count = len(self._items)
         self._discard_all()
         return count
 
-    @command(level=3)
+    @command()
     def delete_prefix(self, prefix: str, start: str = "", until: int | None = None) -> list[Any]:
         """Delete the next keys from `start` on, except those written after revision `until`.
 
@@ -336,7 +336,7 @@ class DictState(ObjectState):
         self._commit({}, {}, doomed)
         return [len(doomed), [rows[count][0], until] if len(rows) > count else None]
 
-    @command(level=3)
+    @command()
     def set_limits(self, keys_max: int | None, bytes_max: int | None, evicts: bool) -> bool:
         """Change the limits, and return True if no keys have to be evicted."""
         for name, limit in ("keys_max", keys_max), ("bytes_max", bytes_max):
@@ -346,7 +346,7 @@ class DictState(ObjectState):
         self._keys_max, self._bytes_max, self._evicts = keys_max, bytes_max, bool(evicts)
         return not evicts or max(self._find_excess(0, 0)) <= 0
 
-    @command(level=3)
+    @command()
     def evict(self) -> bool:
         """Evict the next keys that exceed the limits. Return True if no more have to go."""
         if not self._evicts:
@@ -359,7 +359,7 @@ class DictState(ObjectState):
 
     # -- commands that keep keys -------------------------------------------------------------------
 
-    @command(level=3)
+    @command()
     def use(self, keys: dict[Any, None]) -> None:
         """Make keys the last to be evicted. That takes a revision, which has no events."""
         self._charge_keys(len(keys))
@@ -369,7 +369,7 @@ class DictState(ObjectState):
             self.history.record(("delete", [], [], []), self._context.token_base)
             self._promote(filter(self._items.__contains__, keys), self.history.revision)
 
-    @command(level=3)
+    @command()
     def expire(self, key: Any, ttl_ms: int) -> bool:
         """Replace a key's TTL or lease with a TTL. Return False if the key is missing."""
         validate_key(key)

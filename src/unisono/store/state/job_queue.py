@@ -460,14 +460,14 @@ class QueueState(ObjectState):
             raise UsageError("the jobs have different options")
         return self._enqueue(values, *(each[0] for each in options))
 
-    @command(level=3, bulk=_put_all)
+    @command(bulk=_put_all)
     def put(
         self, value: bytes, delay_ms: int, attempts: int, backoff_ms: int, priority: int = 0
     ) -> int:
         """Add a job, and return its ID."""
         return self._enqueue([value], delay_ms, attempts, backoff_ms, priority)[0]
 
-    @command(level=3)
+    @command()
     def follow_up(
         self, value: bytes, delay_ms: int, attempts: int, backoff_ms: int, priority: int
     ) -> int:
@@ -513,7 +513,7 @@ class QueueState(ObjectState):
         options = delay_ms, attempts, backoff_ms, priority
         return self._enqueue_with_key(key, value, *options, is_limited=False)
 
-    @command(level=3)
+    @command()
     def set_limits(self, jobs_max: int | None, bytes_max: int | None) -> None:
         """Change the limits that apply to new jobs."""
         for name, limit in ("jobs_max", jobs_max), ("bytes_max", bytes_max):
@@ -522,7 +522,7 @@ class QueueState(ObjectState):
         self._require_room(self._context.creation_bytes)
         self._jobs_max, self._bytes_max = jobs_max, bytes_max
 
-    @command(level=3)
+    @command()
     def retry(self, job: int) -> bool:
         """Make a failed job ready again. Return False if there is none, or its key is held."""
         validate_number("the job's ID", job, 0)
@@ -548,7 +548,7 @@ class QueueState(ObjectState):
         self.leases.detach(lease)
         return [True] * len(jobs)
 
-    @command(level=3, bulk=_discard_all)
+    @command(bulk=_discard_all)
     def discard(self, job: int) -> bool:
         """Delete a job in any state. Return False if there is none.
 
@@ -561,7 +561,7 @@ class QueueState(ObjectState):
         self._move(job, self._row(job), None)
         return True
 
-    @command(level=3)
+    @command()
     def purge(self, has_failed: bool, last: int | None) -> list[Any]:
         """Delete some failed jobs, or else some that are ready or delayed, up to the ID `last`.
 
@@ -624,19 +624,19 @@ class QueueState(ObjectState):
         results = self._reserve(tickets, deadlines[0], is_running=True)
         return results + [None] * (len(tickets) - len(results))
 
-    @command(level=3, bulk=_reserve_all)
+    @command(bulk=_reserve_all)
     def reserve(self, ticket: int, deadline_ms: int | None) -> list[Any] | None:
         """Reserve the next ready job to run it now, or return None if there is none."""
         return next(iter(self._reserve([ticket], deadline_ms, is_running=True)), None)
 
-    @command(level=3)
+    @command()
     def take(self, tickets: list[int], deadline_ms: int | None) -> list[Any]:
         """Reserve up to one job for each ticket. The caller may hold them for later."""
         if type(tickets) is not list or len(tickets) > limits.JOBS_PER_STEP_MAX:
             raise UsageError(f"expected a list of up to {limits.JOBS_PER_STEP_MAX} tickets")
         return self._reserve(tickets, deadline_ms, is_running=False)
 
-    @command(level=3)
+    @command()
     def release(
         self, ticket: int, delay_ms: int = 0, error: bytes = b"", keeps_place: bool = True
     ) -> None:
@@ -648,14 +648,14 @@ class QueueState(ObjectState):
             new = row._replace(attempt=row.attempt - 1, error=error or row.error)
             (self._requeue if keeps_place else self._send_back)(job, row, new, delay_ms)
 
-    @command(level=3)
+    @command()
     def fail(self, ticket: int, error: bytes, is_interrupted: bool) -> None:
         """End the current attempt of a reserved job with an error."""
         error = self._trim_error(error)
         if job := self._find_reserved(ticket):
             (self._interrupt if is_interrupted else self._end_attempt)(job, error)
 
-    @command(level=3)
+    @command()
     def postpone(self, ticket: int, error: bytes) -> None:
         """End an attempt that has failed through no fault of its job, and allow one more instead.
 

@@ -99,14 +99,11 @@ _FORMAT: Final = 1
 _HEADER: Final = Struct(">BIQQQI")
 """Format, author, incarnation, sequence, quorate_ring and failover_ms."""
 _ENTRY: Final = Struct(">IB")
-"""Node ID, then the verdict and flags. Release 0.3.0 also sets flag 0x20, which is ignored."""
+"""Node ID, then the verdict and flags. Unknown flags are ignored."""
 _VERDICT_MASK: Final = 0x0F
 _EXCLUDED: Final = 0x10
 _STORE_QUORUM: Final = 0x40 | Verdict.UNCHECKED
-"""Marks an entry that holds `store_quorum`, XORed with the author's ID, in place of a node ID.
-
-Release 0.3.0 takes it for an entry without a complaint, but would refuse one about the author.
-"""
+"""Marks an entry that holds `store_quorum`, XORed with the author's ID, in place of a node ID."""
 _STORE_GUEST: Final = 0x80
 _VERDICTS: Final = {int(verdict): verdict for verdict in Verdict}
 ENTRIES_MAX: Final = (CONTROL_BYTES_MAX - _HEADER.size) // _ENTRY.size - 1

@@ -25,7 +25,7 @@ _KIND_PROPOSAL: Final = 1
 _KIND_REPORT: Final = 64
 _LISTS: Final = ("applied", "pending", "problems", "unknown")
 _PENDING_ON_WIRE: Final = "refused"
-"""The name under which the daemons and commands of 0.3 expect the `pending` list."""
+"""The name of the `pending` list on the wire, where it is part of a released format."""
 _SCALARS: Final = {
     "settings": 0,
     "crypto": "",
@@ -83,10 +83,10 @@ class Report:
     and `is_unlisted` is true if the node itself is missing from it. `unknown` lists the keys in the
     file that the node's `release` lacks. Keys that a later release adds to the body are ignored.
 
-    Release 0.5.0 neither sends nor reads the following. `rules` are the `QuorumRules` of the file,
-    or the running ones if the file is not valid. `is_refused` is true if the file is valid but
-    dangerous, and `may_end` if the reload need not wait for absent nodes. With `NO_LEADER`, `nodes`
-    lists the nodes that have last reported `rules`, or is empty if the sender used to run them.
+    `rules` are the `QuorumRules` of the file, or the running ones if the file is not valid.
+    `is_refused` is true if the file is valid but dangerous, and `may_end` if the reload need not
+    wait for absent nodes. With `NO_LEADER`, `nodes` lists the nodes that have last reported
+    `rules`, or is empty if the sender used to run them.
     """
 
 
@@ -159,11 +159,9 @@ def _decode_body(data: bytes) -> dict[str, Any]:
     for name, absent in _SCALARS.items():
         validated[name] = body[name] if type(body.get(name)) is type(absent) else absent
     validated["removes"] = _decode_numbers(body, "removes")
-    if "rules" in body:
-        validated["rules"] = _decode_rules(_decode_numbers(body, "rules"))
-        validated["nodes"] = _decode_numbers(body, "nodes")
-        validated |= {name: bool(body.get(name)) for name in ("is_refused", "may_end")}
-    return validated
+    validated["rules"] = _decode_rules(_decode_numbers(body, "rules"))
+    validated["nodes"] = _decode_numbers(body, "nodes")
+    return validated | {name: bool(body.get(name)) for name in ("is_refused", "may_end")}
 
 
 def _decode_numbers(body: dict[str, Any], name: str) -> list[int]:

@@ -486,7 +486,7 @@ class Admin:
 
         Raises:
             CommitUnknown: If there is no majority for that long.
-            UsageError: If `name` is invalid, or the member runs release 0.5.0.
+            UsageError: If `name` is invalid.
         """
         return await self._change("dismiss", (name,), timeout, bool)
 

@@ -17,7 +17,6 @@ from unisono._base.errors import (
     Unavailable,
     WireError,
 )
-from unisono._base.levels import UPGRADE_GUIDE
 from unisono._base.version import VERSION
 from unisono._os.entropy import random_bytes
 from unisono._os.lease_host import lease_host
@@ -514,10 +513,7 @@ class Channel:
         if refusal.code in {CsError.ACCESS, CsError.SECURITY}:
             self.on_failure(messages.Rejected(refusal.reason))
         elif refusal.code is CsError.VERSION:
-            reason = refusal.reason
-            if UPGRADE_GUIDE not in reason:  # an older member cannot know what its upgrade takes
-                reason += f". Read {UPGRADE_GUIDE} first: its data may have to be exported"
-            self.on_failure(ClusterError(refusal.code, reason))
+            self.on_failure(ClusterError(refusal.code, refusal.reason))
         else:
             self.on_failure(_Refused(refusal.reason))
 

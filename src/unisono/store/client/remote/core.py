@@ -19,7 +19,6 @@ from math import inf
 from typing import Any, Final
 
 from unisono._base.errors import Unavailable, UsageError
-from unisono.replication.levels import RAISE_ADVICE
 from unisono.store.client.keeper import Keeper
 from unisono.store.client.remote.channel import NO_STATUS, Channel, Roster, Target
 from unisono.store.client.remote.requests import (
@@ -392,7 +391,7 @@ class ClientCore:
         elif type(answer) is messages.Reply:
             query.finish(decode_value(answer.value))
         else:
-            query.fail(_explain(decode_error(answer.error)), is_silent=False)
+            query.fail(decode_error(answer.error), is_silent=False)
         del self._asked[answer.id]
 
     def _is_premature(self, query: ClientQuery) -> bool:
@@ -607,10 +606,3 @@ class Breaker:
             reason = self._channel.explain() or f"no answer from {self._channel.target.address}"
             self._trials.popleft()[1].fail(Unavailable(f"{problem} ({reason})"))
         self.due = self._trials[0][0] if self._trials else inf
-
-
-def _explain(error: Exception) -> Exception:
-    """Add the remedy to the refusal of a query by a member of an earlier release."""
-    if isinstance(error, UsageError) and str(error).startswith("the member has no query"):
-        return UsageError(f"{error}. The call needs a higher format level: {RAISE_ADVICE}")
-    return error

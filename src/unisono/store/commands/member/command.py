@@ -150,7 +150,6 @@ def _add_clients(group: argparse._ArgumentGroup) -> None:
             help=f"also admit this {kind} on Unix sockets, to read and write everything; append "
             ":read=PREFIX, :write=PREFIX or :admin[=PREFIX] to grant only that",
         )
-    group.add_argument("--revoked-file", type=Path, help=argparse.SUPPRESS)  # only to be refused
     group.add_argument(
         "--probe",
         metavar="ADDRESS:PORT",

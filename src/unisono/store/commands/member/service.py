@@ -51,7 +51,6 @@ from unisono.store.embedded.server import Server
 from unisono.store.metrics import measure_status, measure_store
 from unisono.store.server.clients import ServeOptions
 from unisono.store.server.gateway.local import UnixAccounts
-from unisono.store.server.keyring import refuse_old_list
 from unisono.store.server.member import Member
 from unisono.store.server.queries.monitoring import measure_replica, summarize_member
 from unisono.store.wire.addresses import is_tcp
@@ -114,7 +113,6 @@ class _Service:
         blackbox: FileBlackbox,
         running: RunningDaemon,
     ) -> None:
-        refuse_old_list(options.key_file, options.revoked_file)
         self._options = options
         self._blackbox = blackbox
         self._running = running

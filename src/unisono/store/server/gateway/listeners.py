@@ -52,7 +52,7 @@ from unisono.store.server.clients import Principal, ServeOptions, name_certifica
 from unisono.store.server.gateway import budget
 from unisono.store.server.gateway.local import Accepting, UnixDoor
 from unisono.store.server.gateway.server import Gateway
-from unisono.store.server.keyring import OWN_AUTHORITY, Keyring, KeyUser, refuse_old_list
+from unisono.store.server.keyring import OWN_AUTHORITY, Keyring, KeyUser
 from unisono.store.state.leases import LOCK_TABLE
 from unisono.store.wire.addresses import TcpAddress, parse_address
 from unisono.store.wire.permissions import SINGLE_USE_URI, parse_uris
@@ -240,8 +240,6 @@ class TlsDoor:
         member = self._gateway.member
         keyring = member.keyring
         source = keyring.source if options.key_file is None else _locate(options.key_file)
-        if isinstance(source, Path):
-            await asyncio.to_thread(refuse_old_list, source)
         if options.tls is not None:
             check_context(options.tls)
             await member.accept_keys([OWN_AUTHORITY])
