@@ -19,7 +19,6 @@ from tests.upgrade.releases import Release
 def release() -> Callable[[str], Release]:
     """Provide a function that returns a release by name, preparing it on first use."""
     recipes = {
-        "0.4.0": lambda: releases.from_commit(releases.RELEASE_0_4),
         "0.5.0": lambda: releases.from_commit(releases.RELEASE_0_5),
         "pinned": lambda: releases.from_commit(releases.PINNED),
         "head": lambda: releases.from_working_tree("head"),

@@ -20,9 +20,7 @@ from typing import Final
 PINNED: Final = "2c48491d1f063a696ac3a02a2d2dd326cf795832"
 """The commit of the previous release. See "Making a release" in CONTRIBUTING.md."""
 RELEASE_0_5: Final = "d90ebc8819281b554ded63cb72657dca557d83a9"
-"""The commit of 0.5.0, the last release with only level 4 of the store and level 5 of fencing."""
-RELEASE_0_4: Final = "a40348808dba266edb4451dee2ab35d46adf7f7c"
-"""The commit of 0.4.0, which shares a ring with this tree but is refused by the other services."""
+"""The commit of 0.5.0, which creates stores at level 4, the oldest data that must open."""
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 BUILD: Final = ROOT / "build" / "upgrade" / os.environ.get("PYTEST_XDIST_WORKER", "main")

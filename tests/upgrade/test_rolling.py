@@ -14,24 +14,20 @@ from tests.upgrade.ais import Ais
 from tests.upgrade.deployment import Deployment
 from tests.upgrade.fencing import Fencing
 from tests.upgrade.members import EmbeddedMembers, StandaloneMembers
-from tests.upgrade.releases import PINNED, RELEASE_0_5, Release
+from tests.upgrade.releases import Release
 from tests.upgrade.ring import KnetRing, SecureRing
 
 pytestmark = [pytest.mark.slow, pytest.mark.interop, pytest.mark.timeout(1200)]
 
 
-RINGS = (SecureRing, KnetRing)
-SERVICES = (*RINGS, Ais, Fencing, EmbeddedMembers, StandaloneMembers)
-NEED_A_STOP = (Fencing,) if PINNED == RELEASE_0_5 else ()
-"""unisono-fenced leaves 0.5.0 with a stop on all hosts; see test_fencing_level.py."""
+SERVICES = (SecureRing, KnetRing, Ais, Fencing, EmbeddedMembers, StandaloneMembers)
 
 
 @pytest.mark.parametrize(
     ("kind", "old", "new"),
     [
-        *((kind, "pinned", "head") for kind in SERVICES if kind not in NEED_A_STOP),
+        *((kind, "pinned", "head") for kind in SERVICES),
         *((kind, "head", "next") for kind in SERVICES),
-        *((kind, "0.4.0", "head") for kind in RINGS),
     ],
 )
 def test_upgrade_and_rollback(
