@@ -3,7 +3,8 @@
     python examples/kv_store.py [INSTANCE]     then type commands; `help` lists them
 
 Start it on every node. When `replica.commit` returns, a majority of the replicas has the write. It
-survives crashes and partitions as long as a majority keeps running.
+is kept in memory, and survives crashes and partitions as long as a majority keeps running.
+ledger.py keeps its state on disk.
 """
 
 import argparse
@@ -80,7 +81,9 @@ async def main(instance: str | None = None) -> None:
                 report(f"ready, {len(store.data)} keys")
 
     async with unisono.connect(instance, reconnect=True) as cluster:
-        async with replication.replicate(cluster, "kv-store", store, watch=watch) as replica:
+        async with replication.replicate(
+            cluster, "kv-store", store, in_memory=True, watch=watch
+        ) as replica:
             await read_commands(store, replica)
 
 

@@ -38,7 +38,10 @@ def test_operation_of_the_wrong_type_is_refused_and_the_replica_continues() -> N
     words = Words()
 
     async def main(process: Process) -> None:
-        async with process.connect() as cluster, replicate(cluster, "words", words) as replica:
+        async with (
+            process.connect() as cluster,
+            replicate(cluster, "words", words, in_memory=True) as replica,
+        ):
             for wrong in (1, "text"):
                 with pytest.raises(TypeError, match="must be bytes"):
                     await replica.commit(b"first", wrong)
@@ -56,7 +59,10 @@ def test_exception_in_the_core_stops_the_replica_even_if_the_caller_catches_it(
         raise error("injected")
 
     async def submit(process: Process) -> None:
-        async with process.connect() as cluster, replicate(cluster, "words", Words()) as replica:
+        async with (
+            process.connect() as cluster,
+            replicate(cluster, "words", Words(), in_memory=True) as replica,
+        ):
             monkeypatch.setattr(Client, "submit", fail)
             with pytest.raises(error):
                 await replica.commit(b"word")

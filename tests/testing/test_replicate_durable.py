@@ -334,7 +334,7 @@ def test_new_cluster_waits_until_every_voter_has_a_directory(tmp_path: Path) -> 
 
     async def main() -> None:
         one, _ = await fleet.start(1, 2)
-        await fleet.start(3, data_dir=None)
+        await fleet.start(3, data_dir=None, in_memory=True)
         assert "pass `data_dir` to node3 as well" in one.waits[-1]
 
     fleet.cluster.run(main())
@@ -344,7 +344,7 @@ def test_merging_replica_in_memory_commits_to_the_disks_of_the_others(tmp_path: 
     fleet = Fleet(tmp_path, merges=True)
 
     async def main() -> None:
-        applications = await fleet.start(1, 2) + await fleet.start(3, data_dir=None)
+        applications = await fleet.start(1, 2) + await fleet.start(3, data_dir=None, in_memory=True)
         await applications[2].commit(b"kept")
         for each in applications:
             each.process.kill()
@@ -361,7 +361,7 @@ def test_replica_in_memory_follows_a_durable_cluster_without_a_vote(tmp_path: Pa
     async def main() -> None:
         await fleet.populate()
         _, two = await fleet.start(1, 2)
-        (three,) = await fleet.start(3, data_dir=None)
+        (three,) = await fleet.start(3, data_dir=None, in_memory=True)
         assert await three.commit() == [b"kept"]
         await two.stop()
         await asyncio.sleep(SETTLE_SECONDS)
@@ -374,7 +374,7 @@ def test_durable_replica_is_refused_by_a_cluster_in_memory(tmp_path: Path) -> No
     fleet = Fleet(tmp_path)
 
     async def main() -> None:
-        one, _, three = await fleet.start(*NODES, data_dir=None)
+        one, _, three = await fleet.start(*NODES, data_dir=None, in_memory=True)
         await three.stop()
         (three,) = await fleet.start(3)
         assert "the cluster keeps its data in memory" in str(three.error)
@@ -427,7 +427,10 @@ def test_half_applied_operation_is_not_stored_in_a_snapshot(tmp_path: Path) -> N
     async def main() -> None:
         process = cluster.spawn(1, run)
         await asyncio.sleep(SETTLE_SECONDS)
-        async with cluster.connect(2) as node, replicate(node, "words", Words()) as replica:
+        async with (
+            cluster.connect(2) as node,
+            replicate(node, "words", Words(), in_memory=True) as replica,
+        ):
             await replica.commit(b"word")
             await process.wait()
 
@@ -440,8 +443,11 @@ def test_invalid_arguments_are_refused() -> None:
     async def main() -> None:
         cases: list[tuple[str, dict[str, Any], str]] = [
             ("words", {"data_dir": ""}, "data_dir must not be empty"),
-            ("words", {"voters": 0}, "voters must be at least 1"),
-            ("unisono/default", {}, "reserved for the store"),
+            ("words", {"in_memory": True, "voters": 0}, "voters must be at least 1"),
+            ("unisono/default", {"in_memory": True}, "reserved for the store"),
+            ("words", {}, "either data_dir, .* or in_memory=True"),
+            ("words", {"data_dir": None}, "either data_dir, .* or in_memory=True"),
+            ("words", {"data_dir": "words", "in_memory": True}, "exactly one"),
         ]
         async with cluster.connect(1) as node:
             for name, options, message in cases:

@@ -21,13 +21,14 @@ if TYPE_CHECKING:
     from unisono.replication.events import Synced as Synced
     from unisono.replication.events import Waiting as Waiting
     from unisono.replication.replica import Replica as Replica
-    from unisono.replication.replica import State as State
     from unisono.replication.replica import replicate as replicate
+    from unisono.replication.user_state import State as State
 else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
         {
             "unisono.replication.events": ("Synced", "Waiting"),
-            "unisono.replication.replica": ("Replica", "State", "replicate"),
+            "unisono.replication.replica": ("Replica", "replicate"),
+            "unisono.replication.user_state": ("State",),
         },
     )

@@ -3,37 +3,23 @@
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
+from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Protocol, TypeAlias
 
 from unisono._base.errors import UsageError
 from unisono._base.ids import NodeId, Pid
 from unisono._base.limits import REPLICA_GROUP_PREFIX
+from unisono._os.callbacks import guard_observer
 from unisono.engine.values import GroupMember
 from unisono.replication.driver import ReplicaDriver
 from unisono.replication.events import Waiting, Watch
 from unisono.replication.host import Host, create_host
 from unisono.replication.interfaces import RingUser, Store
 from unisono.replication.protocol.executor import StateMachine
-from unisono.replication.protocol.log import LogEntry, ViewRecord
 from unisono.replication.protocol.settings import ReplicaSettings
-
-Merge: TypeAlias = Callable[[Iterator[bytes]], None]
-
-
-class State(Protocol):
-    """A deterministic state machine. All replicas start with the same state, usually empty."""
-
-    def apply(self, operation: bytes, /) -> None:
-        """Apply a committed operation. The effect must depend only on the state and `operation`."""
-
-    def snapshot(self) -> Iterable[bytes]:
-        """Return the whole state as records of any size."""
-
-    def restore(self, records: Iterator[bytes], /) -> None:
-        """Replace the state with a snapshot."""
+from unisono.replication.user_state import BufferedReceiver as BufferedReceiver  # noqa: PLC0414  # for fencing
+from unisono.replication.user_state import CheckedState, Merge, State
 
 
 @asynccontextmanager
@@ -43,6 +29,7 @@ async def replicate(
     state: State,
     *,
     data_dir: str | os.PathLike[str] | None = None,
+    in_memory: bool = False,
     merge: Merge | None = None,
     voters: int | None = None,
     watch: Watch | None = None,
@@ -61,16 +48,20 @@ async def replicate(
         name: The name of the process group.
         state: The local state: a new object, which must start out equal in all replicas. It needs
             three methods: `apply(operation)` changes it deterministically, `snapshot()` returns it
-            as an iterable of bytes, and `restore(records)` replaces it with a snapshot.
+            as an iterable of bytes, and `restore(records)` replaces it with a snapshot. None may
+            be an `async def`. Entering the block tries `restore(snapshot())` on the new object.
         data_dir: The directory that holds this replica's log, snapshot and identity, and nothing
             else. It is created if necessary. An operation then commits once it is on the disks of
-            a majority, and survives a stop of all replicas. By default, the state is in memory.
+            a majority, and survives a stop of all replicas.
+        in_memory: Pass True instead of `data_dir` to store nothing. Committed operations may then
+            be lost when a majority restarts, and all are lost when every replica does.
         merge: If given, every partition to which the daemon grants quorum accepts operations, even
             without a majority of the replicas. When partitions meet, this function is called with
             the other's snapshot. It must be idempotent. Either all replicas pass it or none does,
             for as long as their data directories exist.
         voters: The number of nodes that hold a replica. Defaults to all configured nodes.
-        watch: Called with each `View`, `Ring`, `Gap`, `Synced` and `Waiting` event.
+        watch: Called with each `View`, `Ring`, `Gap`, `Synced` and `Waiting` event. Its exceptions
+            are logged to the logger `unisono`.
 
     Yields:
         The local `Replica`.
@@ -79,9 +70,16 @@ async def replicate(
         ConnectionLost: If the connection to the daemon is lost and not restored.
         StorageError: If `data_dir` is in use or unusable, or holds the data of another group or
             cluster; or if the other replicas differ in their use of `data_dir` or `merge`.
-        UsageError: If an argument is invalid.
+        UsageError: If an argument is invalid, not exactly one of `data_dir` and `in_memory` is
+            given, or a method of `state` cannot be used.
     """
-    host, machine = create_host(cluster._node), _Adapter(state, merge)
+    if (data_dir is not None) == bool(in_memory):
+        raise UsageError(
+            "replicate needs either data_dir, so that committed operations survive restarts, or "
+            "in_memory=True, if they may be lost; pass exactly one"
+        )
+    host, machine = create_host(cluster._node), CheckedState(state, merge)
+    notify = guard_observer("watch", watch, 1)
     log_name = name.encode() if isinstance(name, str) else name
     if log_name.startswith(REPLICA_GROUP_PREFIX):
         raise UsageError(f"cannot replicate {name!r}: that prefix is reserved for the store")
@@ -93,14 +91,14 @@ async def replicate(
         machine,
         voters=voters,
         store=None if data_dir is None else _open_data_dir(data_dir, log_name),
-        watch=watch,
+        watch=notify,
         is_mergeable=is_mergeable,
         needs_ring_quorum=is_mergeable,
     )
 
     def report_storage_error() -> None:
-        if watch is not None and driver.storage_error and not driver.stopped.is_set():
-            watch(Waiting(0, str(driver.storage_error)))
+        if driver.storage_error and not driver.stopped.is_set():
+            notify(Waiting(0, str(driver.storage_error)))
 
     driver.on_status = report_storage_error
     # `apply` may use the `Replica`, which the caller has only inside the block.
@@ -112,7 +110,7 @@ def _open_data_dir(data_dir: str | os.PathLike[str], log_name: bytes) -> Store:
     from unisono.replication.store import open_store  # lazy: avoids loading SQLite
 
     if not os.fspath(data_dir):
-        raise UsageError("data_dir must not be empty: pass a directory, or None for memory only")
+        raise UsageError("data_dir must not be empty: pass a directory, or in_memory=True instead")
     return open_store(Path(data_dir), log_name)
 
 
@@ -148,49 +146,6 @@ async def create_driver(
     )
 
 
-class _Adapter:
-    """Presents a `State` as the protocol's state machine."""
-
-    def __init__(self, state: State, merge: Merge | None) -> None:
-        self._state = state
-        self._merge = merge
-        self.entry: LogEntry | None = None
-        self.check_invariants = getattr(state, "check_invariants", None)
-
-    def apply(self, entry: LogEntry) -> None:
-        self.entry = entry
-        self._state.apply(entry.data)
-
-    def start_view(self, index: int, view: ViewRecord) -> None:
-        pass
-
-    def snapshot(self) -> Iterator[bytes]:
-        return iter(list(self._state.snapshot()))  # the state changes while the records are sent
-
-    def begin_restore(self) -> BufferedReceiver:
-        return BufferedReceiver(self._state.restore)
-
-    def merge(self, records: Iterator[bytes]) -> None:
-        assert self._merge is not None
-        self._merge(records)
-
-
-class BufferedReceiver:
-    """Collects the records of a snapshot and passes them to `restore` once it is complete."""
-
-    def __init__(self, restore: Callable[[Iterator[bytes]], None]) -> None:
-        self._restore = restore
-        self._records: list[bytes] = []
-
-    def add(self, record: bytes) -> None:
-        """Add the next record."""
-        self._records.append(record)
-
-    def finish(self) -> None:
-        """Replace the state with the snapshot."""
-        self._restore(iter(self._records))
-
-
 class Replica:
     """The local replica of a state machine, created by `replicate`.
 
@@ -206,13 +161,13 @@ class Replica:
         ...     def restore(self, records):
         ...         self[:] = records
         >>> log = Log()
-        >>> async with replication.replicate(cluster, "log", log) as replica:
+        >>> async with replication.replicate(cluster, "log", log, data_dir="log") as replica:
         ...     await replica.commit(b"first", b"second")
         >>> log
         [b'first', b'second']
     """
 
-    def __init__(self, driver: ReplicaDriver, machine: _Adapter) -> None:
+    def __init__(self, driver: ReplicaDriver, machine: CheckedState) -> None:
         self._driver = driver
         self._core = driver.core
         self._machine = machine

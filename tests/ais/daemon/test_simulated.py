@@ -28,7 +28,8 @@ from unisono.ais.wire.objects import (
 )
 from unisono.replication.host import Host
 from unisono.replication.keys import GroupKeys
-from unisono.replication.replica import _Adapter, create_driver
+from unisono.replication.replica import create_driver
+from unisono.replication.user_state import CheckedState
 from unisono.testing import Cluster, Process
 
 ATTRIBUTES = CheckpointAttributes(1, 9, END, 1, 9, 0)
@@ -187,7 +188,7 @@ class Words:
         async with instance._node(reconnect=True) as node:
             host = Host(node, GroupKeys([b"key"]))
             group = AisGroup(host, "ais", 0, lambda *_: None, lambda _: None)
-            driver = await create_driver(host, _Adapter(self, None), watch=self.watch)
+            driver = await create_driver(host, CheckedState(self, None), watch=self.watch)
             async with driver.run(host, group):
                 await driver.commit(word)
                 await asyncio.Event().wait()

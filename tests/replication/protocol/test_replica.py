@@ -39,7 +39,7 @@ from unisono.replication.protocol.messages import (
 )
 from unisono.replication.protocol.settings import ReplicaSettings, Tuning
 from unisono.replication.protocol.transfer import Donation
-from unisono.replication.replica import BufferedReceiver
+from unisono.replication.user_state import BufferedReceiver
 from unisono.testing.simulated_host import CheckedReplica
 
 M = TypeVar("M")

@@ -14,10 +14,11 @@ from unisono._base.errors import StorageError
 from unisono.replication.driver import ReplicaDriver
 from unisono.replication.host import Host
 from unisono.replication.protocol.configuration import Configuration
-from unisono.replication.replica import _Adapter, create_driver
+from unisono.replication.replica import create_driver
 from unisono.replication.storage import maintenance
 from unisono.replication.storage.backup_file import encode_backup, save_backup
 from unisono.replication.store import open_store
+from unisono.replication.user_state import CheckedState
 from unisono.testing import Cluster
 
 NAME = b"words"
@@ -56,7 +57,7 @@ class Members:
             for number in numbers:
                 node = await stack.enter_async_context(self.cluster.process(number)._node())
                 host, self.states[number] = Host(node), Words()
-                machine = _Adapter(self.states[number], None)
+                machine = CheckedState(self.states[number], None)
                 store = open_store(self.directory(number), NAME)
                 self.drivers[number] = await create_driver(host, machine, voters=size, store=store)
                 await stack.enter_async_context(self.drivers[number].run(host, host.group(NAME)))
@@ -181,7 +182,7 @@ def test_restore_starts_a_new_cluster(
                 save_backup(file, encode_backup(maintenance.collect_snapshot(NAME, snapshot)))
             await members.write(1, b"too late")
         inspected = Words()
-        maintenance.replay(maintenance.read_log(file).contents, _Adapter(inspected, None))
+        maintenance.replay(maintenance.read_log(file).contents, CheckedState(inspected, None))
         assert inspected == words
         for number in (1, 2, 3):
             shutil.rmtree(members.directory(number))

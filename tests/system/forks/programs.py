@@ -254,7 +254,9 @@ async def replica(directory: str = "") -> None:
 
     state = Operations()
     async with unisono.embedded("shop") as cluster:
-        async with replication.replicate(cluster, "log", state, data_dir=directory or None) as log:
+        async with replication.replicate(
+            cluster, "log", state, data_dir=directory or None, in_memory=not directory
+        ) as log:
             await log.commit(b"before")
             in_child()
             in_child(act)

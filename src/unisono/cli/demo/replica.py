@@ -76,7 +76,9 @@ async def main(report_file: str, key_file: str, address: str, *peers: str) -> No
     asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, stop.set)
     async with (
         unisono.embedded("demo", listen=address, peers=peers, key_file=key_file) as node,
-        replication.replicate(node, "messages", state, watch=state.watch) as replica,
+        replication.replicate(
+            node, "messages", state, in_memory=True, watch=state.watch
+        ) as replica,
         asyncio.TaskGroup() as tasks,
     ):
         sender = tasks.create_task(send(replica, stop))
