@@ -114,7 +114,7 @@ def test_calls_with_a_key_wait_for_the_raise(
     start(members, new, new, new)
     assert call(hosts, new, 3, PUT, "jobs.count()") == ["False", "1"]
     (refusal,) = call(hosts, old, 1, "jobs.count()")
-    assert "version mismatch" in refusal and "level 5" in refusal, refusal
+    assert "version mismatch" in refusal and "level 6" in refusal, refusal
 
 
 def test_both_releases_have_the_same_snapshots_at_level_4(
