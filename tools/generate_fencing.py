@@ -29,7 +29,6 @@ RUNNING: Final = IDLE._replace(power_state=PowerState.ON, is_holder=True)
 INCOMING: Final = RUNNING_HERE._replace(power_state=PowerState.MIGRATING)
 SILENT: Final = IDLE._replace(power_state=PowerState.NONE)
 LOST: Final = SILENT._replace(presence=Presence.LOST)
-NO_DAEMON: Final = SILENT._replace(presence=Presence.NO_DAEMON)
 FENCED: Final = SILENT._replace(presence=Presence.CONFIRMED)
 SITUATIONS: Final = (
     ("the VM runs on `kvm2`", Situation(OFF, (HERE, RUNNING))),
@@ -51,17 +50,17 @@ SITUATIONS: Final = (
     ("`kvm2` has been fenced, or is retired", Situation(REBOOT, (HERE, FENCED))),
     ("`kvm2` has been fenced, but holds a managed save image of the VM", Situation(
         OFF, (HERE, FENCED._replace(is_holder=True)))),
-    ("`kvm2` is lost, and `kvm1` owns the VM, which is running", Situation(
+    ("`kvm2` has the hook and is lost; `kvm1` owns the VM, which runs", Situation(
         REBOOT, (RUNNING_HERE, LOST._replace(is_excluded=True)))),
-    ("`kvm2` is lost, and `kvm1` owns the VM, which is off", Situation(
+    ("`kvm2` has the hook and is lost; `kvm1` owns the VM, which is off", Situation(
         OFF, (HERE, LOST._replace(is_excluded=True)))),
     ("`kvm2` is lost and not fenced, and owns the VM", Situation(
         OFF, (HERE, LOST._replace(is_holder=True)))),
     ("`kvm2` is lost and not fenced, and the VM was migrating to it", Situation(
         REBOOT, (RUNNING_HERE, LOST._replace(is_holder=True)))),
-    ("`kvm2` has neither a daemon nor the hook, and the VM has vanished from `kvm1`", Situation(
-        OFF, (HERE, NO_DAEMON))),
-    ("`kvm2` has no hook and does not reply, and `strict` is on", Situation(OFF, (HERE, SILENT))),
+    ("`kvm2` has no hook and does not reply", Situation(OFF, (HERE, SILENT))),
+    ("`kvm2` has no hook, and was fenced more than `confirmation_seconds` ago", Situation(
+        OFF, (HERE, LOST))),
     ("this partition has no quorum", Situation(OFF, (HERE, RUNNING), is_quorate=False)),
     ("no host has ever reported the VM", Situation(OFF, (HERE, IDLE), is_known=False)),
     ('no host has ever reported the VM, and `unknown = "off"` is set', Situation(

@@ -14,12 +14,12 @@
 | `kvm2` has been fenced, or is retired | status | respond: off |
 | `kvm2` has been fenced, or is retired | reboot | respond: done |
 | `kvm2` has been fenced, but holds a managed save image of the VM | off | no response |
-| `kvm2` is lost, and `kvm1` owns the VM, which is running | reboot | restart on `kvm1`, then query all hosts again |
-| `kvm2` is lost, and `kvm1` owns the VM, which is off | off | respond: done |
+| `kvm2` has the hook and is lost; `kvm1` owns the VM, which runs | reboot | restart on `kvm1`, then query all hosts again |
+| `kvm2` has the hook and is lost; `kvm1` owns the VM, which is off | off | respond: done |
 | `kvm2` is lost and not fenced, and owns the VM | off | no response |
 | `kvm2` is lost and not fenced, and the VM was migrating to it | reboot | no response |
-| `kvm2` has neither a daemon nor the hook, and the VM has vanished from `kvm1` | off | no response |
-| `kvm2` has no hook and does not reply, and `strict` is on | off | no response |
+| `kvm2` has no hook and does not reply | off | no response |
+| `kvm2` has no hook, and was fenced more than `confirmation_seconds` ago | off | no response |
 | this partition has no quorum | off | no response |
 | no host has ever reported the VM | off | respond: failed |
 | no host has ever reported the VM, and `unknown = "off"` is set | off | respond: done |

@@ -8,7 +8,7 @@ import pytest
 
 from tests.fencing.core import runs, test_catching_up
 from tests.fencing.core.machines import OUTSIDE
-from tests.fencing.core.test_histories import NAME, History
+from tests.fencing.core.test_histories import NAME, SETTINGS, History
 from tests.simulation.model_cluster import ModelCluster
 from unisono.testing import Cluster
 
@@ -32,7 +32,9 @@ def histories(seed: int) -> Counter[str]:
     """Sample histories that are longer than those which `test_histories` enumerates."""
     random, counts = Random(seed), Counter[str]()
     for _ in range(50):
-        history, events = History(has_hook=bool(seed % 2), has_migrations=seed % 8 > 1), []
+        has_hook, seconds = SETTINGS[seed % len(SETTINGS)]
+        history = History(has_hook=has_hook, has_migrations=seed % 8 > 1, boot_seconds=seconds)
+        events = []
         for _ in range(16):
             events.append(random.choice([*history.events()]))
             history.time += 1
@@ -40,7 +42,9 @@ def histories(seed: int) -> Counter[str]:
             if history.is_reported_off():
                 assert not history.must_not_be_off, events
                 counts["off"] += 1
-            elif events[-1] == "confirm_machine":
+                continue
+            assert not history.must_be_off, events
+            if events[-1] == "confirm_machine":
                 assert not history.observer.records.machines.records[NAME].has_left, events
         counts.update(event for event in events if event in MIGRATION_EVENTS)
     return counts

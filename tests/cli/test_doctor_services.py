@@ -299,18 +299,20 @@ def test_host_whose_fencing_daemon_has_stopped_is_reported_by_the_others(
     for node in nodes:
         node.start()
     await_members(nodes)
-    section = 'cluster {{ instance = "{0.directory}"; pacemaker = "no"; key_file = "{1}"; }}'
+    section = (
+        'cluster {{ instance = "{0.directory}"; pacemaker = "no"; key_file = "{1}"; '
+        'confirmation_seconds = "60"; }}'
+    )
     key = make_key(tmp_path, "hosts.key")
     first, second = (
         start_fenced(stack, node.directory, extra=section.format(node, key)) for node in nodes
     )
     check = partial(check_daemon, FENCING, nodes[0].directory)
     first.wait_until(lambda: check().state is State.HEALTHY, "become healthy")
-    assert "hook install" in check().notes[0]
     second.stop()
     first.wait_until(lambda: "not running on 1 host" in str(check()), "notice the absence")
-    assert check().state is State.DEGRADED
-    assert "1 VM(s) cannot be fenced" in str(check())
+    assert check().state is State.NOT_SERVING  # the absent host has no hook
+    assert "VM(s) cannot be fenced" in str(check())
 
 
 @pytest.mark.parametrize(
@@ -318,6 +320,8 @@ def test_host_whose_fencing_daemon_has_stopped_is_reported_by_the_others(
     [
         ({}, State.HEALTHY, ""),
         ({"migrated": ["web"]}, State.DEGRADED, "web cannot be fenced: it has migrated"),
+        ({"hosts_unguarded": 2, "confirmation_seconds": 0}, State.DEGRADED, "2 host(s) have no"),
+        ({"hosts_unguarded": 2, "confirmation_seconds": 30}, State.HEALTHY, ""),
         ({"hosts_lost": 1}, State.DEGRADED, "VMs on 1 absent host"),
         ({"hosts_lost": 1, "hosts_unaccounted": 1}, State.NOT_SERVING, "No VM can be confirmed"),
         ({"hook": {"is_installed": True, "problem": "reload it"}}, State.DEGRADED, "reload it"),

@@ -112,11 +112,11 @@ RULES: Final = (
     ),
     Mutant(
         "any-fencing-counts",
-        "A fencing confirmation never expires, even under the strict rule.",
+        "A source's confirmation of a host without the hook never expires.",
         Cluster,
-        "find_returns",
-        "now >= self._expiry.get(node, 0)",
-        "False",
+        "_is_too_early_to_start",
+        "is_recent and",
+        "",
     ),
     Mutant(
         "orders-never-expire",
@@ -143,8 +143,8 @@ OWNERSHIP: Final = (
         "no-consent",
         "A host acquires a VM without its owner's consent.",
         Cluster,
-        "find_missing",
-        "if not host.confirmation",
+        "_find_consenting",
+        "if not self._find_host(node).confirmation",
         "if False",
     ),
     Mutant(
@@ -172,12 +172,12 @@ OWNERSHIP: Final = (
         "True",
     ),
     Mutant(
-        "vanished-is-ended",
-        "A run that has vanished is taken to have ended.",
+        "silence-is-evidence",
+        "A silent host without the hook is taken to run only the VMs that it has reported.",
         inquiry,
         "assess",
-        "is_suspect = node in record.suspects",
-        "is_suspect = False",
+        "is_excluded=host.is_guarded and",
+        "is_excluded=",
     ),
 )
 """Mutants that `tests/fencing/core/test_ownership.py` kills."""

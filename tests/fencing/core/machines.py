@@ -108,18 +108,12 @@ class GroundTruth:
         """Inventory latency of the hypervisors that are slow."""
         self.before_listing: Callable[[int], None] = lambda host: None
         """Called with a host just before its VMs are listed."""
-        self.reported_until = inf
-        """Later arrivals may have broken the assumption that applies without the hook."""
         self.violations: list[tuple[str, str]] = []
         """The (property, description) of each violation observed."""
 
     def clock(self, host: int) -> int:
         """Return a host's wall-clock time in nanoseconds."""
         return int((2e9 + self.now() + self.offsets[host]) * 1e9)
-
-    def is_unreported(self, machine: VirtualMachine) -> bool:
-        """Return True if the VM came to an unguarded host that may not have told the others."""
-        return machine.unguarded_at > self.reported_until
 
     def note_reports(self, until: float) -> None:
         """Record that all hosts have stored what happened to the VMs up to a time."""
@@ -336,7 +330,7 @@ class Hypervisor:
     async def _start(self, machine: VirtualMachine) -> Result:
         world = self._world
         for other in machine.instances:
-            is_hidden = other.is_saved or other.is_untraceable or world.is_unreported(machine)
+            is_hidden = other.is_saved or other.is_untraceable
             if other.host != self._host and not is_hidden:
                 if other.booted_at < world.now() - 30:  # a more recent one may have raced
                     world.violations.append(("one place", f"{machine.name}: on {other.host}"))

@@ -39,19 +39,18 @@ class Run(Simulation):
     async def main(self) -> None:
         """Play a random history, and check safety and liveness."""
         self.install_hooks(self.random.choice(([], [], [*self.hosts], [*self.hosts], [1, 2])))
-        self.is_strict = self.random.random() < 0.3
+        if self.random.random() < 0.3:
+            self.confirmation_seconds = CONFIRMATION_SECONDS
         self.world.records_migrations = self.seed % 3 != 2
         self.world.has_fence_agent = self.seed % 5 == 4
         self.log(
             "layout",
-            f"{len(self.hosts)} hosts, hooks {[*self.world.hooks]}, {self.is_strict=}, "
-            f"{self.world.has_fence_agent=}",
+            f"{len(self.hosts)} hosts, hooks {[*self.world.hooks]}, "
+            f"{self.confirmation_seconds=}, {self.world.has_fence_agent=}",
         )
         self.repair()
         # A fencing counts only once the daemons have read the history, which takes a second poll.
         await asyncio.sleep(self.random.choice((2, 5, 5)))
-        if not self.is_strict:
-            self.world.reported_until = 0
         with checked_merges(self.world.violations):
             await self._play()
         for name, text in self.world.violations:
@@ -86,7 +85,7 @@ class Run(Simulation):
                     await self._pause(0.1, 5.0)
         await self._recover()
         await self._check_liveness(self.world.machines, STATUS, OFF, STATUS)
-        if not self.is_strict and self.random.random() < 0.7:
+        if self.random.random() < 0.7:
             await self._survive()
         await self._calm_down()
         await (self._reinstall, self._rebuild, self._travel, self._travel)[self.seed % 4]()
@@ -278,7 +277,6 @@ class Run(Simulation):
         """Migrate a VM out of the cluster once or twice, and then perhaps within it."""
         machine, _ = self._choose()
         self.world.records_migrations = True
-        self.world.reported_until = float("inf") if self.is_strict else 0
         await self._start_and_report(machine)
         if self.seed % 7 == 6:
             await self._run_second_copy(machine)
@@ -330,7 +328,7 @@ class Run(Simulation):
             self._ask(tasks, machine)
 
     async def _hand_over(self, machine: VirtualMachine) -> None:
-        """Check that no confirmation is needed if a migration's target reports it, and dies."""
+        """Check that a VM needs no confirmation if a migration's target reports it, and dies."""
         await self._start_and_report(machine)
         source = machine.host
         assert source is not None
@@ -342,6 +340,7 @@ class Run(Simulation):
         self.fence(target)
         await self._pause(0.1, 8.0)
         self.world.delays.clear()
+        await self._account_for(target)
         await self._check_liveness([machine], OFF)
 
     async def _rebuild(self) -> None:
@@ -367,7 +366,7 @@ class Run(Simulation):
         self.world.powered.add(number)
         if self.random.random() < 0.5:
             self.world.firewalled.add(number)
-            await asyncio.sleep(CONFIRMATION_SECONDS)
+            await asyncio.sleep(self.confirmation_seconds)
         await self.world.start(machine, number)
         await self._ask_and_wait(machine)
         self.power_off(number)
@@ -637,14 +636,13 @@ class Run(Simulation):
         self.world.fencings[number] = self.cluster.now
         try:
             await vouch(name)
-        except UsageError:  # an earlier confirmation has just expired
+        except UsageError:  # a source has just confirmed it
             await vouch(name)
 
     async def _survive(self) -> None:
-        """Check that a request succeeds if the guest's host is healthy and quorate, or fenced."""
+        """Check that a request succeeds if every other host has the hook or is accounted for."""
         self.repair()
         await asyncio.sleep(4)
-        self.world.reported_until = float("inf")
         for machine in self.world.machines:
             if not await self.world.start(machine, self.random.choice([*self.hosts])):
                 raise Violation("a start in the end", f"{machine.name} was refused")
@@ -654,13 +652,22 @@ class Run(Simulation):
         if self.random.random() < 0.2:
             await self.stop_daemon(victim)
         Run._break(self, victim)
-        await self._check_liveness(others, REBOOT, OFF, without=victim)
+        if victim in self.world.hooks:
+            await self._check_liveness(others, REBOOT, OFF, without=victim)
         self.fence(victim)
         await self._pause(0.1, 5.0, 2 * CONFIRMATION_SECONDS)
         if self.random.random() < 0.5:
             self._kill_daemon(survivor := self._other_than(victim))
             self.start_daemon(survivor)
+        await self._account_for(victim)
         await self._check_liveness(self.world.machines, OFF)
+
+    async def _account_for(self, number: int) -> None:
+        """Confirm a fenced host as an administrator, but only if the rule demands it."""
+        is_watched = self.confirmation_seconds and self.world.has_fence_agent
+        if not (number in self.world.hooks or is_watched):
+            await asyncio.sleep(5)
+            await self._vouch_for(number, is_retiring=False)
 
     async def _check_liveness(
         self, machines: list[VirtualMachine], *actions: int, without: int = 0

@@ -218,7 +218,7 @@ class Simulation:
         self.world = GroundTruth(count, machines, self.random, lambda: self.cluster.now)
         self.hosts = {number: FencingNode(number) for number in self.world.hosts}
         self.lines: list[str] = []
-        self.is_strict = False
+        self.confirmation_seconds = ClusterSettings().confirmation_seconds
         self.answers = 0
         self.changes = 0
         """Number of faults and repairs so far."""
@@ -239,7 +239,7 @@ class Simulation:
 
     async def _run_daemon(self, instance: Process, host: FencingNode) -> None:
         hypervisor = Hypervisor(self.world, host.number)
-        settings = ClusterSettings(is_strict=self.is_strict)
+        settings = ClusterSettings(confirmation_seconds=self.confirmation_seconds)
         clock = partial(self.world.clock, host.number)
         log = partial(self.log, f"host{host.number}")
         hook = partial(self.world.hooks.get, host.number)
@@ -247,7 +247,7 @@ class Simulation:
         group.cluster.roster = Roster(host.version)
         group.cluster.names = {number: f"host{number}" for number in self.hosts}
         source = (FenceAgent if self.world.has_fence_agent else History)(self.world)
-        host.confirmer = Confirmer(group, [source], CONFIRMATION_SECONDS, self._is_reachable)
+        host.confirmer = Confirmer(group, [source], self._is_reachable)
         host.group, host.backend = group, ClusterBackend(group, host.confirmer)
         async with asyncio.TaskGroup() as tasks:
             confirming = tasks.create_task(host.confirmer.run())
@@ -436,6 +436,5 @@ class Simulation:
         for instance in machine.instances:
             # A VM that is saved in secret and then fenced is the one case that no host can know.
             is_hidden = instance.is_saved and instance.host in self.world.fencings
-            is_unreported = instance.is_untraceable or self.world.is_unreported(machine)
-            if instance.booted_at < start and not (is_hidden or is_unreported):
+            if instance.booted_at < start and not (is_hidden or instance.is_untraceable):
                 raise Violation("off is true", f"{request}: {machine.name} survives: {instance}")

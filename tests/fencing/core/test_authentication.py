@@ -90,7 +90,7 @@ def test_hosts_compare_their_guest_keys() -> None:
 def test_daemon_without_the_key_cannot_power_off_and_is_reported() -> None:
     async def test(site: Site) -> None:
         impostor = await site.start_impostor(1)
-        backend = ClusterBackend(impostor, Confirmer(impostor, [], 60, site._is_reachable))
+        backend = ClusterBackend(impostor, Confirmer(impostor, [], site._is_reachable))
         request = asyncio.create_task(backend.execute(OFF, "vm1"))
         await asyncio.wait([request], timeout=2)
         request.cancel()

@@ -6,7 +6,7 @@ from collections.abc import Collection
 import pytest
 
 from tests.fencing.core.runs import Run
-from tests.fencing.core.simulation import Simulation, two_node
+from tests.fencing.core.simulation import CONFIRMATION_SECONDS, Simulation, two_node
 from tests.support.hanging import HungNodes
 from unisono.fencing.core.backend import Outcome
 from unisono.fencing.wire.protocol import OFF, STATUS
@@ -37,7 +37,7 @@ def test_hung_daemon_that_never_announced_itself_blocks_off(
 ) -> None:
     """The host was fenced. Its next daemon hangs from the start, and is then cut off."""
     simulation, hung = Simulation(1, hosts=3, machines=1), HungNodes(monkeypatch)
-    simulation.is_strict = True
+    simulation.confirmation_seconds = CONFIRMATION_SECONDS
     (machine,) = simulation.world.machines
 
     async def main() -> None:

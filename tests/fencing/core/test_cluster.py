@@ -14,7 +14,6 @@ from unisono.fencing.core.decision import Decision, PowerState, Presence, Step
 from unisono.fencing.core.inquiry import Inquiry
 from unisono.fencing.core.operations import (
     CommandResult,
-    ConfirmationEnded,
     Heartbeat,
     HostFenced,
     HostInventory,
@@ -124,7 +123,7 @@ def test_malformed_message_is_counted() -> None:
 
 
 def lose_host_2(cluster: Cluster, *, is_replayed: bool = False) -> HostFenced:
-    """Remove host 2, and return a confirmation that is valid for five seconds if strict."""
+    """Remove host 2, and return a source's confirmation that claims to last five seconds."""
     cluster.on_view((1,), (2,))
     cluster.on_ring(2, (1,), seconds(0))
     cluster.start_view(2, {1}, is_participant=not is_replayed)
@@ -137,12 +136,12 @@ def test_lost_daemon_and_rejoin_without_daemon_are_reported() -> None:
     confirmation = lose_host_2(cluster)
     assert cluster.known_hosts()[2].presence is Presence.LOST
     deliver(cluster, 1, confirmation)
-    assert not [*cluster.find_returns(seconds(1e6))]
+    assert not [*cluster.find_returns()]
     cluster.on_ring(3, (1, 2), seconds(2))
     cluster.on_ring(4, (1,), seconds(2))
-    (back,) = cluster.find_returns(seconds(0))
+    (back,) = cluster.find_returns()
     deliver(cluster, 1, back)
-    assert not [*cluster.find_returns(seconds(0))]
+    assert not [*cluster.find_returns()]
     assert cluster.known_hosts()[2].presence is Presence.LOST
 
 
@@ -154,52 +153,58 @@ def test_node_that_never_ran_the_daemon_is_a_host_unless_it_is_ignored() -> None
     assert absent == {3: Presence.LOST, 4: Presence.NO_DAEMON}
 
 
-def test_confirmation_of_unknown_age_has_expired() -> None:
+def is_cleared(cluster: Cluster, now: float) -> bool:
+    return cluster.known_hosts(now=seconds(now))[2].presence is Presence.CONFIRMED
+
+
+def test_another_hosts_source_does_not_clear_a_host_without_the_hook() -> None:
+    """The validity that it claims may be a default that no administrator has stated."""
     for is_replayed in (False, True):
         cluster = make_state()
-        cluster.is_strict = True
+        cluster.confirmation_ns = seconds(5)
+        cluster.on_available(seconds(0))
         deliver(cluster, 1, lose_host_2(cluster, is_replayed=is_replayed))
-        ended = [ConfirmationEnded(2, cluster.records.hosts[2].stamp, is_up=False)]
-        assert [*cluster.find_returns(seconds(4))] == (ended if is_replayed else [])
-        assert [*cluster.find_returns(seconds(5))] == ended
+        assert not is_cleared(cluster, 1)
 
 
-def strict_with_fenced_host() -> Cluster:
-    """Return host 1 under the strict rule, with a confirmation of host 2 that has not expired."""
+def with_fenced_host() -> Cluster:
+    """Return host 1, which has seen host 2 off at 1 s. That host has no hook."""
     cluster = make_state()
-    cluster.is_strict, cluster.configured = True, frozenset({1, 2})
+    cluster.confirmation_ns, cluster.configured = seconds(4), frozenset({1, 2})
     cluster.on_available(seconds(0))
     deliver(cluster, 1, lose_host_2(cluster))
-    assert not [*cluster.find_returns(seconds(4))]
+    cluster.power_cuts[2] = Evidence(seconds(1), seconds(1))
+    assert is_cleared(cluster, 4)
     return cluster
 
 
-def test_snapshot_ends_a_strict_confirmation() -> None:
-    cluster = strict_with_fenced_host()
-    cluster.on_snapshot()
-    assert [ended.node for ended in cluster.find_returns(seconds(1))] == [2]
+def test_confirmation_seconds_count_from_the_earliest_time_of_the_fencing() -> None:
+    cluster = with_fenced_host()
+    assert not is_cleared(cluster, 5)
+    cluster.power_cuts[2] = Evidence(seconds(3), seconds(4), pending_ns=seconds(2))
+    assert (is_cleared(cluster, 4), is_cleared(cluster, 5)) == (True, False)
 
 
-def test_lapse_of_quorum_ends_a_strict_confirmation() -> None:
-    cluster = strict_with_fenced_host()
+def test_lapse_of_quorum_ends_the_confirmation_seconds() -> None:
+    cluster = with_fenced_host()
     cluster.on_quorum_loss()
     cluster.on_available(seconds(2))
-    assert [ended.node for ended in cluster.find_returns(seconds(2))] == [2]
+    assert not is_cleared(cluster, 2)
     assert not is_ended(cluster, 1, 1)
 
 
-def test_stale_confirmation_does_not_prolong_a_strict_one() -> None:
-    cluster = strict_with_fenced_host()
+def test_stale_confirmation_does_not_prolong_the_confirmation_seconds() -> None:
+    cluster = with_fenced_host()
     deliver(cluster, 1, cluster.records.hosts[2].confirmation, 4)
-    assert [ended.node for ended in cluster.find_returns(seconds(5))] == [2]
+    assert not is_cleared(cluster, 5)
 
 
-def test_incomplete_inventory_does_not_make_a_host_the_sole_holder() -> None:
-    """It may rest on a state from before a reboot."""
+def test_running_vm_does_not_make_a_host_the_sole_holder() -> None:
+    """It may have started without the hook, while another host had acquired it."""
     cluster = make_state()
     for is_complete in (False, True):
         deliver(cluster, 1, HostInventory(10, 2, 1, "host1", [WEB], is_complete))
-        assert cluster.is_sole_holder(WEB.uuid) == is_complete
+        assert not cluster.is_sole_holder(WEB.uuid)
 
 
 @in_one_test(("size", "presence"), [(2, Presence.CONFIRMED), (3, Presence.LOST)])
@@ -209,6 +214,7 @@ def test_lapse_of_quorum_puts_a_fencing_in_doubt_if_a_majority_is_absent(
     cluster = make_state()
     cluster.on_available(seconds(0))
     cluster.configured = frozenset(range(1, size + 1))
+    cluster.records.hosts[2].is_guarded = True
     deliver(cluster, 1, lose_host_2(cluster))
     assert cluster.known_hosts()[2].presence is Presence.CONFIRMED
     cluster.on_quorum_loss()
@@ -241,7 +247,7 @@ def test_host_that_is_not_current_is_informed_only_while_it_has_company() -> Non
 @in_one_test(
     ("name", "test"),
     [
-        ("any-fencing-counts", test_confirmation_of_unknown_age_has_expired),
+        ("any-fencing-counts", test_stale_confirmation_does_not_prolong_the_confirmation_seconds),
         ("orders-never-expire", test_late_misaddressed_or_previous_view_command_is_ignored),
         ("back-without-daemon", test_lost_daemon_and_rejoin_without_daemon_are_reported),
     ],

@@ -12,6 +12,7 @@ import pytest
 
 from tests.fencing.core.machines import VirtualMachine
 from tests.fencing.core.simulation import CONFIRMATION_SECONDS, Simulation
+from tests.simulation.model_cluster import ModelCluster
 from unisono._base.errors import UsageError
 from unisono.fencing.core.backend import Outcome, Result
 from unisono.fencing.daemon.cluster import ClusterBackend
@@ -85,11 +86,11 @@ def play(
     hooks: Collection[int] = (),
     hosts: int = 3,
     *,
-    is_strict: bool = False,
+    confirmation_seconds: int = CONFIRMATION_SECONDS,
     kind: type[Cluster] = Cluster,
 ) -> None:
     simulation = Script(hosts, kind)
-    simulation.is_strict = is_strict
+    simulation.confirmation_seconds = 0 if len(hooks) == hosts else confirmation_seconds
 
     async def main() -> None:
         simulation.install_hooks(hooks)
@@ -119,17 +120,62 @@ def test_stopped_daemon_clears_its_host_only_with_the_hook(hooks: Collection[int
 
 
 @pytest.mark.parametrize("hooks", [(), ALL])
-def test_strict_confirmation_expires_unless_the_host_is_guarded(hooks: Collection[int]) -> None:
+def test_administrators_confirmation_lasts_until_the_host_returns(hooks: Collection[int]) -> None:
     async def script(s: Script) -> None:
         await s.lose(2)
         assert await s.status() is Outcome.FAILED
         await s.confirmer.confirm("host2")
         assert await s.status() is Outcome.IS_OFF
         assert await s.ask(ON) is Outcome.FAILED  # it last ran on that host
-        await asyncio.sleep(CONFIRMATION_SECONDS)
-        assert await s.status() is (Outcome.IS_OFF if hooks else Outcome.FAILED)
+        s.fence(2)  # a source must not replace it with one that expires
+        for host in (1, 3):
+            s.hosts[host].kill()
+            s.start_daemon(host)
+        await asyncio.sleep(2 * CONFIRMATION_SECONDS)
+        assert await s.status() is Outcome.IS_OFF
+        await s.resume_vm_on_host_2()
+        s.isolate(2)
+        await asyncio.sleep(3)
+        assert await s.status() is Outcome.FAILED
 
-    play(script, hooks, is_strict=True)
+    play(script, hooks, kind=ModelCluster)
+
+
+@pytest.mark.parametrize("seconds", [0, CONFIRMATION_SECONDS])
+@pytest.mark.parametrize("hooks", [(1, 3), ALL])
+def test_source_clears_a_host_without_the_hook_only_for_the_stated_time(
+    hooks: Collection[int], seconds: int
+) -> None:
+    """Host 2 boots with its network still broken, and tries to autostart the VM."""
+
+    async def script(s: Script) -> None:
+        s.fence(2)
+        await asyncio.sleep(3 + CHECK_SECONDS)
+        assert await s.status() is (Outcome.IS_OFF if 2 in hooks or seconds else Outcome.FAILED)
+        assert await s.world.start(s.world.machines[1], 1)  # its recorded runs have ended
+        s.world.firewalled.add(2)
+        s.world.powered.add(2)
+        await asyncio.sleep(seconds)
+        assert await s.world.start(s.vm, 2) == (2 not in hooks)
+        assert await s.status() is (Outcome.IS_OFF if 2 in hooks else Outcome.FAILED)
+        assert 2 in hooks or any("host2, which has no active libvirt hook" in x for x in s.lines)
+
+    play(script, hooks, confirmation_seconds=seconds, kind=ModelCluster)
+
+
+def test_fence_agent_keeps_a_host_without_the_hook_cleared_while_it_is_off() -> None:
+    async def script(s: Script) -> None:
+        s.world.has_fence_agent = True
+        s.hosts[1].kill()
+        s.start_daemon(1)
+        await asyncio.sleep(3)
+        s.fence(2)
+        assert await s.ask(OFF) is Outcome.DONE
+        for _ in range(2 * CONFIRMATION_SECONDS):
+            await asyncio.sleep(1)
+            assert await s.status() is Outcome.IS_OFF
+
+    play(script, kind=ModelCluster)
 
 
 @pytest.mark.parametrize("is_request", [False, True])
@@ -226,7 +272,7 @@ def test_fencing_does_not_count_after_time_in_a_majority_without_quorum() -> Non
         assert await s.status() is Outcome.FAILED
 
     with patch("unisono.testing.cluster.engine_settings", weighted_settings):
-        play(script, hosts=5, is_strict=True)
+        play(script, hosts=5)
 
 
 def test_fencing_does_not_count_after_a_pause_that_looks_like_a_majority() -> None:
@@ -250,7 +296,7 @@ def test_fencing_does_not_count_after_a_pause_that_looks_like_a_majority() -> No
         await asyncio.sleep(3 + CHECK_SECONDS)
         assert await s.status() is Outcome.FAILED
 
-    play(script, hosts=5, is_strict=True)
+    play(script, hosts=5)
 
 
 def test_retirement_survives_time_in_a_minority() -> None:
@@ -328,14 +374,14 @@ def test_saved_image_blocks_until_its_host_is_retired_and_rejoining_undoes_that(
     play(script)
 
 
-def test_strict_power_off_on_one_host_says_nothing_about_a_silent_one() -> None:
+def test_power_off_on_one_host_says_nothing_about_a_silent_one() -> None:
     async def script(s: Script) -> None:
         s.hosts[3].kill()
         await s.world.start(s.vm, 3)
         assert await s.ask(OFF) is Outcome.SILENT
         assert s.places == [3]
 
-    play(script, is_strict=True)
+    play(script)
 
 
 def test_guarded_host_blocks_only_the_vms_that_it_has_admitted() -> None:

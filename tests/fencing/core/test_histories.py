@@ -17,6 +17,7 @@ from unisono.fencing.core.cluster import Cluster
 from unisono.fencing.core.decision import PowerState, Presence, Step
 from unisono.fencing.core.inquiry import Inquiry
 from unisono.fencing.core.operations import (
+    UNTIL_RETURN,
     HostFenced,
     HostInventory,
     HostResigned,
@@ -32,13 +33,19 @@ from unisono.replication.takeover.evidence import Evidence
 
 OBSERVER, HOST = 1, 2
 NAME: Final = "web"
-VALID_SECONDS: Final = 100
+BOOT_SECONDS: Final = 100
+SETTINGS: Final = ((True, 0), (False, 0), (False, BOOT_SECONDS))
+"""Whether the host has the hook, and `confirmation_seconds`."""
 
 
 class History:
     """The true state of one host, and another host's view of it."""
 
-    def __init__(self, *, has_hook: bool, has_migrations: bool = False) -> None:
+    def __init__(
+        self, *, has_hook: bool, has_migrations: bool = False, boot_seconds: int = 0
+    ) -> None:
+        """`boot_seconds` is what the administrator has stated as `confirmation_seconds`."""
+        self.boot_seconds = boot_seconds
         self.has_hook = has_hook
         self.has_migrations = has_migrations
         self.time = 1
@@ -57,10 +64,14 @@ class History:
         self.daemon = 0
         """The daemon's incarnation, or 0 if it is not running."""
         self.fenced_at = 0
+        self.is_vouched_for = False
+        """Whether an administrator has confirmed the host, which then stays off until it joins."""
+        self.is_seen_off = False
+        """Whether the observer's source has reported a fencing that has ended the host's life."""
         self.observer = Cluster(1, Nanos(SECOND))
         self.observer.node = OBSERVER
         del self.observer.request_ids  # unused here, and itertools objects cannot be pickled
-        self.observer.is_strict = not has_hook  # these histories start VMs unannounced
+        self.observer.confirmation_ns = boot_seconds * SECOND
         self._form()
         self.start_daemon()
         if has_migrations:
@@ -81,7 +92,9 @@ class History:
                 yield "migrate_to_host" if self.place else "start_machine"
         else:
             yield "power_on"
-            yield "boot_outside_ring"
+            if not self.is_vouched_for:
+                yield "boot_outside_ring"
+                yield from () if self.has_hook else ["confirm_host"]
         yield "fence"
         yield "poll_fencing_history"
         if self.place:
@@ -108,12 +121,13 @@ class History:
 
     def power_on(self) -> None:
         self.is_on = self.is_connected = True
+        self.is_vouched_for = self.is_seen_off = False
         self._form()
 
     def boot_outside_ring(self) -> None:
-        """Boot without network access, which takes longer than a confirmation is valid."""
-        self.time += VALID_SECONDS
-        self.is_on = True
+        """Boot without network access, as quickly as the administrator has stated."""
+        self.time += self.boot_seconds
+        self.is_on, self.is_seen_off = True, False
         self._announce_returns()
 
     def fence(self) -> None:
@@ -187,16 +201,21 @@ class History:
         """Read the power state, which is new evidence each time."""
         self._confirm(self.time)
 
+    def confirm_host(self) -> None:
+        stamp, self.is_vouched_for = self.observer.records.hosts[HOST].stamp, True
+        self.deliver(OBSERVER, HostFenced(HOST, stamp, self.ring, UNTIL_RETURN))
+
     def poll_fencing_history(self) -> None:
         """Poll the fencing history as `Confirmer` does."""
         self._confirm(self.fenced_at)
 
     def _confirm(self, off_at: int) -> None:
         host = self.observer.records.hosts[HOST]
-        if self.observer.find_presence(host) is Presence.LOST:
-            if self.observer.is_ended_by(host, Evidence(Nanos(off_at * SECOND), self._now())):
-                remaining_ms = max(0, off_at + VALID_SECONDS - self.time) * 1000
-                self.deliver(OBSERVER, HostFenced(HOST, host.stamp, self.ring, remaining_ms))
+        evidence = Evidence(Nanos(off_at * SECOND), self._now())
+        if not self.is_connected and self.observer.is_ended_by(host, evidence):
+            self.observer.power_cuts[HOST], self.is_seen_off = evidence, not self.is_on
+            if self.observer.find_presence(host) is Presence.LOST:
+                self.deliver(OBSERVER, HostFenced(HOST, host.stamp, self.ring))
                 self._announce_returns()
 
     # -- Delivery to the observer ------------------------------------------------------------------
@@ -251,7 +270,7 @@ class History:
         self._form()
 
     def _announce_returns(self) -> None:
-        for loss in list(self.observer.find_returns(self._now())):
+        for loss in list(self.observer.find_returns()):
             self.deliver(OBSERVER, loss)
 
     # -- Responses ---------------------------------------------------------------------------------
@@ -260,6 +279,14 @@ class History:
     def must_not_be_off(self) -> bool:
         """Whether the VM runs, and the guarantee covers it."""
         return bool(self.place) and not self.is_untraceable
+
+    @property
+    def must_be_off(self) -> bool:
+        """Whether the VM is off, and the rule has all the evidence that it needs."""
+        record = self.observer.records.machines.records.get(NAME)
+        is_cleared = self.is_vouched_for or (self.is_seen_off and self.has_hook)
+        is_open = record is not None and record.has_left
+        return not (self.place or is_open) and (self._is_member() or is_cleared)
 
     def is_reported_off(self) -> bool:
         """Return True if the observer would report the VM as off."""
@@ -277,7 +304,7 @@ class History:
                     state = PowerState.ON if self.place == node else PowerState.ABSENT
                     inquiry.on_reply(node, incarnation, StatusReply(OBSERVER, query_id, state))
             decision = inquiry.decide(
-                observer.records.machines, observer.known_hosts(), is_quorate=True
+                observer.records.machines, observer.known_hosts(now=self._now()), is_quorate=True
             )
         assert decision is not None
         return decision.step is Step.RESPOND and decision.outcome is Outcome.IS_OFF
@@ -293,16 +320,16 @@ class History:
         pytest.param(7, marks=pytest.mark.slow),
     ],
 )
-@pytest.mark.parametrize("has_hook", [False, True])
-def test_running_vm_is_never_reported_off(length: int, has_hook: bool) -> None:
-    check_histories(History(has_hook=has_hook), length)
+@pytest.mark.parametrize(("has_hook", "seconds"), SETTINGS)
+def test_running_vm_is_never_reported_off(length: int, has_hook: bool, seconds: int) -> None:
+    check_histories(History(has_hook=has_hook, boot_seconds=seconds), length)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("length", [4, pytest.param(5, marks=pytest.mark.slow)])
-@pytest.mark.parametrize("has_hook", [False, True])
-def test_migrated_vm_is_never_reported_off(length: int, has_hook: bool) -> None:
-    check_histories(History(has_hook=has_hook, has_migrations=True), length)
+@pytest.mark.parametrize(("has_hook", "seconds"), SETTINGS)
+def test_migrated_vm_is_never_reported_off(length: int, has_hook: bool, seconds: int) -> None:
+    check_histories(History(has_hook=has_hook, has_migrations=True, boot_seconds=seconds), length)
 
 
 def check_histories(start: History, length: int) -> None:
@@ -320,6 +347,7 @@ def check_histories(start: History, length: int) -> None:
         is_reported_off = history.is_reported_off()
         certain += is_reported_off
         assert not (is_reported_off and history.must_not_be_off), events
+        assert is_reported_off or not history.must_be_off, events
         if len(events) < length:
             saved = pickle.dumps(history)
             waiting.extend(((*events, event), saved) for event in history.events())

@@ -177,8 +177,8 @@ def test_fencing_of_a_silent_target_does_not_end_the_run(hosts: int) -> None:
 
 
 @two_and_three_hosts
-@pytest.mark.parametrize("is_strict", [False, True])
-def test_host_that_stays_off_does_not_account_for_a_vm_outside(hosts: int, is_strict: bool) -> None:
+@pytest.mark.parametrize("seconds", [0, CONFIRMATION_SECONDS])
+def test_host_that_stays_off_does_not_account_for_a_vm_outside(hosts: int, seconds: int) -> None:
     """Unlike a history, a fence agent provides new evidence with every reading."""
 
     async def script(s: Script) -> None:
@@ -190,7 +190,7 @@ def test_host_that_stays_off_does_not_account_for_a_vm_outside(hosts: int, is_st
         await check_that_the_vm_is_outside(s)
 
     with patch.object(History, "read", read_power_state):
-        test_evidence.play(script, (), hosts, is_strict=is_strict, kind=ModelCluster)
+        test_evidence.play(script, (), hosts, confirmation_seconds=seconds, kind=ModelCluster)
 
 
 @pytest.mark.parametrize("is_clean", [False, True])
@@ -260,7 +260,7 @@ def test_earlier_fencing_does_not_account_for_a_vm_outside() -> None:
 
 
 def test_renewed_confirmation_does_not_cover_a_later_migration() -> None:
-    """A restart ends a strict confirmation, which the other host could renew from its history."""
+    """The other host could renew the confirmation from its history after a restart."""
 
     async def script(s: Script) -> None:
         s.fence(3)
@@ -274,7 +274,7 @@ def test_renewed_confirmation_does_not_cover_a_later_migration() -> None:
         await asyncio.sleep(5)
         await check_that_the_vm_must_be_confirmed(s)
 
-    test_evidence.play(script, is_strict=True)
+    test_evidence.play(script)
 
 
 @pytest.mark.parametrize(
@@ -549,10 +549,7 @@ def test_earlier_run_with_a_higher_number_does_not_end_a_migration(hooks: Collec
 
 
 @pytest.mark.parametrize("is_stopped_first", [True, False])
-@pytest.mark.parametrize("is_strict", [True, False])
-def test_unseen_run_on_another_host_counts_once_it_has_left(
-    is_stopped_first: bool, is_strict: bool
-) -> None:
+def test_unseen_run_on_another_host_counts_once_it_has_left(is_stopped_first: bool) -> None:
     async def script(s: Script) -> None:
         if is_stopped_first:
             await s.stop_daemon(1)
@@ -565,7 +562,7 @@ def test_unseen_run_on_another_host_counts_once_it_has_left(
         await restart(s, 1)
         await check_that_the_vm_is_outside(s)
 
-    test_evidence.play(script, (), 3, is_strict=is_strict, kind=ModelCluster)
+    play(script, (), 3)
 
 
 def test_later_confirmation_survives_a_merge_with_an_older_table() -> None:

@@ -12,9 +12,12 @@ from tests.fencing.core.simulation import CONFIRMATION_SECONDS
 from tests.fencing.core.test_evidence import ALL, Script
 from tests.mutants.fencing import OWNERSHIP
 from tests.simulation.model_cluster import ModelCluster
+from unisono._base.errors import UsageError
 from unisono._base.ids import SECOND
 from unisono.fencing.core.backend import Outcome
+from unisono.fencing.core.cluster import ALL_MACHINES
 from unisono.fencing.core.operations import HostResigned, Operation
+from unisono.fencing.daemon.hook import Acquisition
 from unisono.fencing.wire.protocol import OFF, ON, REBOOT
 from unisono.replication.takeover.sources import HISTORY_SECONDS
 
@@ -47,7 +50,7 @@ def unfenceable(s: Script) -> list[str]:
     return sorted(s.hosts[1].backend.find_unfenceable())
 
 
-@with_and_without_hook
+@pytest.mark.parametrize("hooks", [[2], BOTH])
 def test_dead_host_blocks_only_its_own_vms_until_it_is_fenced(hooks: Collection[int]) -> None:
     async def script(s: Script) -> None:
         await move(s, 1)
@@ -94,7 +97,7 @@ def test_fencing_counts_although_a_daemon_was_down(number: int) -> None:
         s.start_daemon(1)
         assert await s.ask(OFF) is Outcome.DONE
 
-    play(script, ())
+    play(script)
 
 
 @with_and_without_hook
@@ -187,7 +190,7 @@ def test_third_host_without_daemon_does_not_block_the_vms_of_a_fenced_one() -> N
         s.fence(2)
         assert await s.ask(OFF) is Outcome.DONE
 
-    play(script, (), 3)
+    play(script, [3], 3)
 
 
 def test_hung_hypervisor_of_a_third_host_is_not_awaited() -> None:
@@ -196,7 +199,7 @@ def test_hung_hypervisor_of_a_third_host_is_not_awaited() -> None:
         assert await s.ask(REBOOT) is Outcome.DONE
         assert s.cluster.now - start < 1.5
 
-    play(script, (), 3)
+    play(script, [3], 3)
 
 
 def test_clean_shutdown_hands_over_the_vms_that_are_off() -> None:
@@ -222,17 +225,48 @@ def test_fencing_survives_a_simultaneous_restart_of_the_other_daemons() -> None:
     play(script, ALL, 3)
 
 
-def test_running_vm_is_fenced_after_a_cold_start_without_the_peer() -> None:
+def test_dead_host_without_the_hook_blocks_all_vms_until_it_is_confirmed() -> None:
     async def script(s: Script) -> None:
         await move(s, 1)
-        await asyncio.gather(s.lose(1), s.lose(2))
-        s.boot(1)
-        await asyncio.sleep(3)
+        await s.lose(2)
         assert unfenceable(s) == ["vm1", "vm2"]
-        await s.world.start(s.vm, 1)
-        assert await s.ask(OFF) is Outcome.DONE
+        assert (await s.ask(OFF), s.places) == (Outcome.SILENT, [])
+        await s.confirmer.confirm("host2")
+        assert (await s.ask(OFF), unfenceable(s)) == (Outcome.DONE, [])
 
-    play(script, ())
+    play(script, [1])
+
+
+def test_host_without_the_hook_does_not_vouch_for_what_it_starts_after_a_boot() -> None:
+    """Its table is from before host 2 acquired the VM."""
+
+    async def script(s: Script) -> None:
+        await move(s, 1)
+        s.fence(1)
+        assert await s.world.start(s.vm, 2)
+        s.isolate(2)
+        s.boot(1)
+        assert await s.world.start(s.vm, 1)
+        await asyncio.sleep(3)
+        assert (await s.ask(OFF), s.places) == (Outcome.SILENT, [2])
+
+    play(script, [2])
+
+
+def test_hook_is_withdrawn_only_once_every_holder_knows() -> None:
+    """Host 2 would go on vouching for its VMs, although a majority has stored the withdrawal."""
+
+    async def script(s: Script) -> None:
+        group = s.hosts[3].group
+        assert group is not None
+        s.hosts[2].kill()
+        del s.world.hooks[3]
+        with pytest.raises(UsageError, match="host2 has neither consented"):
+            await Acquisition(group, ALL_MACHINES).run()
+        s.start_daemon(2)
+        await Acquisition(group, ALL_MACHINES).run()
+
+    play(script, ALL, 3)
 
 
 def test_two_copies_are_fenced_after_a_cold_start_without_the_third_host() -> None:
@@ -240,25 +274,13 @@ def test_two_copies_are_fenced_after_a_cold_start_without_the_third_host() -> No
         await asyncio.gather(*map(s.lose, ALL))
         s.repair_except([3])
         await asyncio.sleep(3)
+        await s.confirmer.confirm("host3")
         for _ in range(4):  # either copy may be the last to stop
             for number in BOTH:
                 await s.world.start(s.vm, number)
             assert await s.ask(OFF) is Outcome.DONE
 
     play(script, (), 3)
-
-
-def test_definition_on_a_dead_host_does_not_block_the_first_run_elsewhere() -> None:
-    async def script(s: Script) -> None:
-        s.world.machines.append(new := VirtualMachine(3, 2))
-        new.instances.clear()
-        await asyncio.sleep(3)
-        await s.lose(2)
-        await s.world.start(new, 1)
-        await asyncio.sleep(1)
-        assert "vm3" not in unfenceable(s)
-
-    play(script, ())
 
 
 @pytest.mark.parametrize("victim", [2, 3])
@@ -301,6 +323,9 @@ def test_running_vm_is_fenced_without_a_disk(fault: str) -> None:
         if fault == "damaged":
             disk.files = {"owners.json": b'{"boot": 1}'}
         await restart(s, 1)
+        if fault == "damaged":  # nothing says any longer that host 2 has the hook
+            assert await s.ask(REBOOT) is Outcome.SILENT
+            await s.confirmer.confirm("host2")
         assert await s.ask(REBOOT) is Outcome.DONE
 
     play(script)
@@ -391,7 +416,7 @@ def test_former_owner_that_missed_a_move_lets_go_when_it_returns() -> None:
         await s.lose(2)
         assert await s.ask(OFF) is Outcome.DONE
 
-    play(script, ())
+    play(script, [2])
 
 
 def test_confirmation_survives_a_daemon_that_joins_with_a_later_inventory() -> None:
@@ -439,7 +464,7 @@ KILLERS = {
     "no-write-quorum": test_half_of_a_pair_starts_only_its_own_vms,
     "reboot-keeps-tenure": test_host_that_boots_alone_trusts_neither_its_vms_nor_old_fencings,
     "always-informed": test_quorate_daemon_that_missed_a_handover_does_not_trust_a_fencing,
-    "vanished-is-ended": test_owner_does_not_vouch_for_a_run_that_has_vanished,
+    "silence-is-evidence": test_owner_does_not_vouch_for_a_run_that_has_vanished,
 }
 
 

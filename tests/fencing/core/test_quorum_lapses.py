@@ -80,7 +80,7 @@ def test_confirmation_in_flight_fails() -> None:
         with pytest.raises(UsageError, match="may have returned"):
             await confirming
 
-    play(script, is_strict=True)
+    play(script)
 
 
 def test_confirmation_fails_if_its_probe_spans_a_lapse() -> None:
@@ -100,7 +100,7 @@ def test_confirmation_fails_if_its_probe_spans_a_lapse() -> None:
                 await s.confirmer.confirm("host2")
         assert await s.status() is Outcome.FAILED
 
-    play(script, is_strict=True)
+    play(script)
 
 
 def test_fencing_does_not_count_after_a_lapse_that_ends_with_a_smaller_ring() -> None:
@@ -120,7 +120,7 @@ def test_fencing_does_not_count_after_a_lapse_that_ends_with_a_smaller_ring() ->
 
     status = Votequorum.status
     with patch.object(Votequorum, "status", lambda self: status(self) | {"quorum_device": "net"}):
-        play(script, hosts=5, is_strict=True)
+        play(script, hosts=5)
 
 
 @pytest.mark.parametrize("event", ["lapse", "peer restart"])
@@ -139,4 +139,4 @@ def test_confirmation_counts_right_after(event: str) -> None:
         await asyncio.sleep(3)
         assert await s.status() is Outcome.IS_OFF
 
-    play(script, is_strict=True)
+    play(script)

@@ -202,7 +202,7 @@ async def test_fencing_in_the_first_reading_is_ignored(monkeypatch: pytest.Monke
     group.deliver(2, HostInventory(7, 0, 0, "host2", []))
     group.cluster.names = {2: "host2"}
     group.cluster.on_view((1, 2), ())
-    confirmer = Confirmer(group, [manager], 60, is_unreachable)
+    confirmer = Confirmer(group, [manager], is_unreachable)
     checking = asyncio.create_task(confirmer.run())
     while manager.calls < 1:
         await asyncio.sleep(0)
@@ -230,7 +230,7 @@ async def test_released_request_is_left_to_other_hosts() -> None:
     group: Any = Group()
     group.deliver(1, HostInventory(7, 0, 0, "host1", []))
     group.deliver(1, StatusQuery(8, "request", "web"))
-    backend = ClusterBackend(group, Confirmer(group, [], 60, is_unreachable))
+    backend = ClusterBackend(group, Confirmer(group, [], is_unreachable))
     group.cluster.on_view((1, 2, 3), ())
     await backend.release("request")
     assert not group.cluster.records.is_coordinator("request", 1)
@@ -305,20 +305,12 @@ def test_cluster_section_or_cpg_backend_enables_cluster_mode() -> None:
     assert settings.backends == (BackendSettings("cpg", "libvirt", ("qemu:///system",)),)
 
 
-@pytest.mark.parametrize(
-    ("key", "advice"), [("host_name", "node list"), ("fence_agents_file", "Move the file")]
-)
-def test_removed_key_names_its_replacement(key: str, advice: str) -> None:
-    *_, warning = load(FILE.format("null", f'cluster {{ {key} = "/a"; }}'), "x").warnings
-    assert f"cluster.{key}: has no effect" in warning and advice in warning
-
-
-def test_confirmation_seconds_needs_strict() -> None:
-    for strict in ("on", "off"):
-        section = f'cluster {{ strict = "{strict}"; confirmation_seconds = "9"; }}'
-        found = load(FILE.format("null", section), "x")
-        assert found.settings.cluster and found.settings.cluster.is_strict == (strict == "on")
-        assert any("without strict" in str(each) for each in found.warnings) == (strict == "off")
+@pytest.mark.parametrize("value", ["on", "off"])
+def test_no_setting_lets_silence_count_as_evidence(value: str) -> None:
+    found = load(FILE.format("null", f'cluster {{ strict = "{value}"; }}'), "x")
+    assert found.settings.cluster == ClusterSettings(uses_pacemaker=True)
+    assert (found.settings.cluster.uses_hook, found.settings.cluster.confirmation_seconds) == (1, 0)
+    assert "cluster.strict: unknown key is ignored" in found.warnings[-1]
 
 
 def test_ignored_nodes_must_be_node_ids() -> None:

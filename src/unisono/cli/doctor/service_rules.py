@@ -13,9 +13,9 @@ _RECOVER_HOSTS: Final = (
 _COMPARE_VERSIONS: Final = "`unisono fence versions` shows the release on each host"
 _LIST_UNFENCEABLE: Final = "`unisono fence check` in a VM names them and their hosts' problems"
 _DECLARE_SINGLE_HOST: Final = 'If no other host can run them, set single_host = "yes"'
-_NO_HOOK: Final = (
-    "a VM that is started here while this daemon is stopped or partitioned may be reported as off; "
-    "with libvirt, `{}` prevents that"
+_GUARD_HOSTS: Final = (
+    "Check `unisono fence hook status` on each host. If one cannot have the hook, set "
+    "cluster.confirmation_seconds to the least time from its power-on to the start of a VM"
 )
 _REPAIR_SOURCE: Final = (
     "Correct that, or the VMs of a host that dies may wait for `unisono fence confirm`. To rely on "
@@ -114,9 +114,13 @@ def examine_fencing(status: dict[str, Any], commands: Commands) -> Report:
     notes = [] if warnings or any(cluster.get("sources", {}).values()) else [_NO_SOURCE]
     hook, install = cluster["hook"], "unisono fence hook install"
     install += f" --instance {commands.instance}" if commands.instance else ""
-    if not hook["is_installed"]:
-        notes.insert(0, _NO_HOOK.format(install))
-    elif hook["problem"]:
+    if (count := cluster.get("hosts_unguarded")) and not cluster["confirmation_seconds"]:
+        text = (
+            f"{count} host(s) have no active libvirt hook: if one dies, no VM can be fenced until "
+            "you run `unisono fence confirm`"
+        )
+        problems.append(Finding(text, _GUARD_HOSTS))
+    if hook["is_installed"] and hook["problem"]:
         text = f"The libvirt hook is installed but not active: {hook['problem']}"
         problems.append(Finding(text, f"Run `{install}` again"))
     return report_running(blockers, problems, notes)

@@ -391,18 +391,11 @@ class _Reader:
             instance=block.text("instance"),
             uses_pacemaker=block.text("pacemaker") == "yes",
             confirm_command=command,
-            is_strict=self._is_strict(block),
+            uses_hook=block.text("hook") == "yes",
             confirmation_seconds=block.number("confirmation_seconds"),
             ignore_nodes=frozenset(map(int, ignored)),
             fence_virtd_group=self._checked_virtd_group(block),
         )
-
-    @staticmethod
-    def _is_strict(block: Block) -> bool:
-        is_strict, key = block.text("strict") in ("on", "yes"), "confirmation_seconds"
-        if not is_strict and key in block.given:
-            block.warning(key, 'has no effect without strict = "on": a fencing does not expire')
-        return is_strict
 
     def _checked_virtd_group(self, block: Block) -> str:
         """Return `fence_virtd_group`, rejecting it unless `insecure` is set."""

@@ -172,9 +172,6 @@ SECTIONS: Final[dict[str, SectionSchema]] = {row.path: row for row in (
             "Enables cluster mode, in which the hosts respond jointly. A VM on a lost host is "
             "reported as off once that host is confirmed as fenced. Requires unisonod or "
             "Corosync with quorum on the hosts.",
-        text("host_name",
-            "A host has its name from the ring's node list, or else is called nodeID. Use that "
-            "name in confirm_command and /etc/cluster/fence-agents.", _OBSOLETE),
         text("key_file",
             "Path of the key with which the hosts authenticate each other. It must be the same on "
             "all hosts, and no VM or unprivileged user may have it. During a rotation, the files "
@@ -189,15 +186,14 @@ SECTIONS: Final[dict[str, SectionSchema]] = {row.path: row for row in (
             "Program that confirms fencing. It is called with a host's name and node ID, and "
             "prints the Unix time at which the host was last fenced, or nothing. Do not use "
             "`stonith_admin --last`, which also counts switching a host on."),
-        text("fence_agents_file",
-            "Fence agents are read from /etc/cluster/fence-agents, or with `instance` from "
-            "fence-agents in that directory. Move the file there.", _OBSOLETE),
-        keyword("strict", "off", "on off yes no",
-            "Whether a request needs evidence from every host that the libvirt hook does not "
-            "guard, rather than only from the VM's owner and the target of its migration."),
-        number("confirmation_seconds", 60,
-            "With strict, how long a fenced host counts as off, unless the libvirt hook guards it. "
-            "Keep this below the time that a host needs to boot and start a VM.",
+        keyword("hook", "yes", "yes no",
+            "Whether to install the libvirt hook, if the hypervisor is the local qemu:///system. "
+            "With it, a VM starts only while this daemon runs and has quorum. Without it, no VM "
+            "counts as off while this host is silent, unless it is confirmed or retired."),
+        number("confirmation_seconds", None,
+            "The least time that a host needs from power-on to the start of a VM. After an "
+            "automatic source has seen it off, a host without the libvirt hook counts as off for "
+            "this long. If unset, such a host waits for `unisono fence confirm`.",
             low=1, high=86_400),
         text("ignore_nodes",
             "IDs of cluster nodes that never run VMs, such as a node that only votes. Any other "
@@ -349,10 +345,9 @@ class ClusterSettings:
     """Instance directory of unisonod; empty for the system-wide daemon."""
     uses_pacemaker: bool = False
     confirm_command: str = ""
-    is_strict: bool = False
-    """Whether every host that the libvirt hook does not guard must give evidence."""
-    confirmation_seconds: int = 60
-    """How long a fencing confirmation covers such a host, if `is_strict`."""
+    uses_hook: bool = True
+    confirmation_seconds: int = 0
+    """How long an automatic confirmation covers a host without the hook."""
     ignore_nodes: frozenset[int] = frozenset()
     """Nodes of the ring that never run VMs."""
     fence_virtd_group: str = ""

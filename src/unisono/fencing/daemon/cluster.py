@@ -28,6 +28,7 @@ from unisono.fencing.daemon.host_group import HostGroup
 from unisono.fencing.daemon.virtd_peer import VirtdPeer
 from unisono.fencing.limits import FENCING_TRACKED_REQUESTS_MAX
 from unisono.fencing.wire.protocol import DEVSTATUS, EXPLAIN, HOSTLIST, OFF, ON, REBOOT, STATUS
+from unisono.replication.takeover.sources import loop_time
 
 QUERY_SECONDS_MAX: Final = 3.0
 """Timeout for the hosts' replies to a status query."""
@@ -302,12 +303,12 @@ class ClusterBackend:
 
     def known_hosts(self) -> dict[int, KnownHost]:
         """Return every host on which a VM could be, by node ID."""
-        return self._group.cluster.known_hosts()
+        return self._group.cluster.known_hosts(now=loop_time())
 
     def _is_current(self) -> bool:
         return not (self._group.unavailable_reason or self._group.find_returns())
 
     def _decide(self, inquiry: Inquiry) -> Decision:
         cluster = self._group.cluster
-        hosts = cluster.known_hosts(inquiry.target)
+        hosts = cluster.known_hosts(inquiry.target, loop_time())
         return inquiry.decide(cluster.records.machines, hosts, is_quorate=self._is_current())

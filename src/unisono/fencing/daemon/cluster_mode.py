@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from unisono._base.errors import UnisonoError
+from unisono._base.ids import SECOND
 from unisono._os.blocking_calls import TooManyCalls
 from unisono._os.linux.control_server import OWNER, ControlServer, Response
 from unisono._os.linux.endpoint import Endpoint
@@ -79,9 +80,7 @@ class ClusterMode:
             settings.confirm_command,
             pacemaker=settings.uses_pacemaker,
         )
-        self._confirmer = Confirmer(
-            self._group, sources, settings.confirmation_seconds, self._is_reachable, warn
-        )
+        self._confirmer = Confirmer(self._group, sources, self._is_reachable, warn)
         self._tasks: list[asyncio.Task[None]] = []
         self._server: ControlServer | None = None
         name = settings.fence_virtd_group
@@ -161,9 +160,9 @@ class ClusterMode:
             "migrated": sorted(vm.name for vm in migrated.values())[:MIGRATED_NAMES_MAX],
             "hosts_guarded": sum(host.is_guarded for host in hosts),
             "hosts_without_daemon": sum(host.presence is Presence.NO_DAEMON for host in known),
-            "hosts_unaccounted": sum(
-                host.is_strict and not (host.is_known and host.record.is_guarded) for host in absent
-            ),
+            "hosts_unguarded": sum(not (x.is_guarded or x.record.is_retired) for x in known),
+            "hosts_unaccounted": sum(not host.is_guarded for host in absent),
+            "confirmation_seconds": self._group.cluster.confirmation_ns // SECOND,
             **self._confirmer.status(),
             "unauthenticated": self._group.authentication_warning,
             "guest_keys": self._group.guest_keys_warning,

@@ -24,6 +24,7 @@ from unisono._base.errors import CommitUnknown, UsageError
 from unisono._os.blocking_calls import BlockingCalls, TooManyCalls
 from unisono._os.linux.files import write_atomically
 from unisono.fencing.core.backend import Outcome
+from unisono.fencing.core.cluster import ALL_MACHINES
 from unisono.fencing.core.decision import PowerState, Presence
 from unisono.fencing.core.hook_script import PROBE_NAME, PROBE_UUID, REFUSAL
 from unisono.fencing.core.operations import Standing, StoreRequest
@@ -41,6 +42,7 @@ _REMEDIES: Final = {
     Presence.MEMBER: "check the log of its unisono-fenced, and its state directory",
     Presence.NO_DAEMON: "start unisono-fenced there, with the same cluster.key_file",
 }
+_SETTLED: Final = (PowerState.ON, PowerState.OFF)
 HOOK_POLL_SECONDS: Final = 1.0
 PROBE_RETRY_SECONDS_MAX: Final = 60.0
 """Longest interval between tests of an inactive hook. Each one leaves a line in libvirt's log."""
@@ -95,7 +97,7 @@ class HookService:
     async def release(self) -> None:
         """Tell the cluster not to rely on the hook; raise UsageError if that is not possible."""
         self._monitor.release()
-        await Acquisition(self._group).run()
+        await Acquisition(self._group, ALL_MACHINES).run()
 
     async def _announce(self) -> None:
         try:
@@ -132,7 +134,7 @@ class Acquisition:
             return True
         if cluster.find_missing(cluster.present, identity):
             return False
-        wanted = {identity, *cluster.records.machines.find_held(cluster.node, [PowerState.OFF])}
+        wanted = {identity, *cluster.records.machines.find_held(cluster.node, _SETTLED)}
         if not await self._write():
             return False
         wanted &= cluster.records.machines.find_held(cluster.node) - cluster.tenure.held
@@ -172,7 +174,7 @@ async def keep_current(group: HostGroup) -> None:
     """Make this host current, and acquire the VMs that it owns, whenever that is possible."""
     cluster = group.cluster
     while True:
-        wanted = cluster.records.machines.find_held(cluster.node, [PowerState.OFF])
+        wanted = cluster.records.machines.find_held(cluster.node, _SETTLED)
         wanted -= cluster.tenure.held
         if cluster.tenure.standing is not Standing.CURRENT:
             wanted.add("")

@@ -21,6 +21,7 @@ from unisono._base.errors import (
     UsageError,
     WireError,
 )
+from unisono._base.ids import SECOND
 from unisono._base.levels import Levels
 from unisono.engine.client.aio.node import connect
 from unisono.engine.client.cfg_client import node_addresses
@@ -118,7 +119,7 @@ class HostGroup:
         """Create the member. `clock` returns wall-clock nanoseconds; for `hook`, see LocalHost."""
         self.cluster = Cluster(1 + secrets.randbits(62), loop_time())
         self.cluster.ignored = settings.ignore_nodes
-        self.cluster.is_strict = settings.is_strict
+        self.cluster.confirmation_ns = settings.confirmation_seconds * SECOND
         self.log = log
         self.local = LocalHost(local, hook)
         self.guest_keys = GuestKeys()
@@ -237,7 +238,7 @@ class HostGroup:
 
     def find_returns(self) -> list[Operation]:
         """Return the ends of confirmations that must be committed before anything is decided."""
-        return [*self.cluster.find_returns(loop_time())]
+        return [*self.cluster.find_returns()]
 
     async def next_message(self, seconds: float) -> None:
         """Wait for the next message or group event, for at most `seconds`."""
@@ -609,12 +610,9 @@ class HostGroup:
     def _announcement(self, checked: tuple[str, ...] = ()) -> list[Operation]:
         """Return what the group does not know about this host yet. The caller must commit it."""
         cluster, tenure, report = self.cluster, self.cluster.tenure, self.local.report()
-        held = tenure.held.union(
-            vm.identity for vm in report.machines if vm.power_state is PowerState.ON
-        )
         inventory = HostInventory(
             cluster.incarnation, 0, cluster.records.view, cluster.name_of(cluster.node),
-            **report._asdict(), standing=tenure.standing, held=tuple(sorted(held)),
+            **report._asdict(), standing=tenure.standing, held=tuple(sorted(tenure.held)),
             nodes=tuple(sorted(cluster.expected_nodes)),
         )  # fmt: skip
         if self._has_resigned or (inventory == self._announced and not checked):
