@@ -31,7 +31,7 @@ UNISONO = Path(sys.executable).with_name("unisono")
 SOCKETS = (
     "unisono.sock", "status.sock", "cpg", "cmap", "quorum", "votequorum", "cfg", "member.sock",
     SOCKET_NAME, "ais.sock", "ais-status.sock", "fenced-status.sock", "fenced-control.sock",
-    "vm.qmp", "owner.sock",
+    "fenced-hosts.sock", "vm.qmp", "owner.sock",
 )  # fmt: skip
 
 

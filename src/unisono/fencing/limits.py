@@ -54,6 +54,8 @@ FENCING_SERIAL_GAP_SECONDS_MAX: Final = 1
 """Longest pause within a request on a serial port. A longer one discards the partial request."""
 FENCING_MACHINES_MAX: Final = 16_384
 """Maximum number of VMs per daemon. The inventory of a hypervisor with more is rejected."""
+FENCING_GONE_MAX: Final = 1_024
+"""Number of VMs that no hypervisor lists any more, and for which `off` and `status` still work."""
 
 # -- Cluster mode ----------------------------------------------------------------------------------
 FENCING_HOSTS_MAX: Final = NODES_MAX

@@ -25,6 +25,11 @@ def fenced_control_path(directory: Path | None) -> Path:
     return (directory or FENCED_RUN_DIR) / "fenced-control.sock"
 
 
+def fenced_hosts_path(directory: Path | None) -> Path:
+    """Return the socket on which unisono-fenced retires hosts without cluster mode."""
+    return (directory or FENCED_RUN_DIR) / "fenced-hosts.sock"
+
+
 def fenced_suffix(directory: Path | None) -> str:
     """Return what distinguishes the file names of one unisono-fenced from those of the others."""
     return f".{zlib.crc32(bytes(directory.resolve())):08x}" if directory else ""

@@ -21,18 +21,20 @@ from unisono._daemon.logs import DaemonLog
 from unisono._daemon.metrics import Sample
 from unisono._os.linux.control_server import EVERYONE, ControlServer
 from unisono.cli.metrics import measure_fenced
+from unisono.fencing.commands.command import run as fence
 from unisono.fencing.core.admission import FINGERPRINT_BYTES
 from unisono.fencing.core.schema import BackendSettings
-from unisono.fencing.daemon import local_backend, responder, state_files
+from unisono.fencing.daemon import local_backend, report_exchange, responder, state_files
 from unisono.fencing.daemon.config_file import read_configuration
 from unisono.fencing.daemon.hypervisors.hypervisor import NullHypervisor
 from unisono.fencing.daemon.listener import Sessions
 from unisono.fencing.daemon.service import FencingService
 from unisono.fencing.daemon.state_files import REPLAY_FILE, ReplayFile, read_fingerprints
 from unisono.fencing.limits import FENCING_POWER_REPLAY_CACHE_MAX
-from unisono.fencing.paths import fenced_endpoint
+from unisono.fencing.paths import fenced_endpoint, fenced_hosts_path
 from unisono.fencing.wire.protocol import (
     BLOCK_BYTES,
+    FAIL,
     OFF,
     STATUS,
     STATUS_OFF,
@@ -129,6 +131,30 @@ async def test_service_serves_requests_until_stopped(files: Files, start: Start)
     assert not service.stopped.done()
     service.stop("signal")
     assert service.stopped.result() == 0
+
+
+async def test_host_is_retired_by_its_address(
+    files: Files, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(report_exchange, "QUERY_SECONDS", 0.001)
+    path = files.directory / state_files.LAST_RUNS_FILE
+    await asyncio.to_thread(path.write_text, '{"others": {"addresses": {"00": ["fd00::2"]}}}')
+    read = partial(read_configuration, files.directory / "conf", files.directory)
+    service = FencingService(read(), files.directory, files.log, read)
+    service.start()
+    service.serve_retirements(fenced_hosts_path(files.directory))
+    retire = ["retire", "FD00:0::2", "--instance", str(files.directory)]
+    try:
+        assert await files.ask(OFF, "web") == bytes((SUCCESS,))
+        assert await asyncio.to_thread(fence, retire) == 1
+        assert "without a reply from the host at fd00::2" in capsys.readouterr().err
+        assert "retire fd00::2" in service.status()["fencing"]["unfenceable_vms"]["web"]
+        assert await files.ask(STATUS, "web") == bytes((FAIL,))
+        assert await asyncio.to_thread(fence, [*retire, "--yes"]) == 0
+        assert "fd00::2" not in await asyncio.to_thread(path.read_text)
+        assert await files.ask(STATUS, "web") == bytes((STATUS_OFF,))
+    finally:
+        await service.close()
 
 
 async def test_unknown_kind_of_hypervisor_is_not_simulated(files: Files) -> None:

@@ -2,14 +2,18 @@
 
 import asyncio
 import errno
-from collections.abc import AsyncIterator, Iterable
+import time
+from collections.abc import AsyncIterator
 from pathlib import Path
+from random import Random
 from unittest.mock import Mock
 
 import pytest
 from msgspec import json
 
 from tests.fencing.daemon.harness import KEY, TEST, UUID, FakeHypervisor
+from unisono._base.errors import UsageError
+from unisono.fencing.core import last_runs
 from unisono.fencing.core.admission import DropReason
 from unisono.fencing.core.backend import Machine, Outcome
 from unisono.fencing.core.last_runs import (
@@ -26,13 +30,13 @@ from unisono.fencing.core.last_runs import (
     digest_datagram,
     make_tag,
 )
-from unisono.fencing.daemon import report_exchange, state_files
+from unisono.fencing.daemon import state_files
 from unisono.fencing.daemon.hypervisors.hypervisor import Ending
 from unisono.fencing.daemon.hypervisors.libvirt_hypervisor import read_logged_reason
 from unisono.fencing.daemon.report_exchange import ReportChannel
 from unisono.fencing.daemon.standalone import StandaloneBackend
 from unisono.fencing.daemon.state_files import LastRunsFile
-from unisono.fencing.wire.protocol import OFF, ON, REBOOT, STATUS
+from unisono.fencing.wire.protocol import DEVSTATUS, OFF, ON, REBOOT, STATUS
 
 OFFLINE = TEST._replace(is_on=False)
 GUEST = Signer(b"guest")
@@ -43,7 +47,7 @@ class StandaloneHost(ReportChannel):
 
     def __init__(self, address: str, link: "list[StandaloneHost]") -> None:
         super().__init__()
-        self.address, self.link = address, link
+        self.address, self.link, self.seed = address, link, address.encode()
         self.hypervisor = FakeHypervisor()
         self.key, self.disk, self.is_up = KEY, b"{}", True
         self.sent: list[bytes] = []
@@ -63,7 +67,7 @@ class StandaloneHost(ReportChannel):
         self.stop()
         stored = json.decode(self.disk, type=StoredRuns)
         self.backend = backend = StandaloneBackend([self.hypervisor], stored)
-        backend.join(self, self.address.encode(), [self.key], self.dropped.append)
+        backend.join(self, self.seed, [self.key], self.dropped.append)
         tracking = backend.track_runs(lambda: setattr(self, "disk", json.encode(stored)))
         self._tasks = [asyncio.create_task(each) for each in (tracking, backend.watch_hosts())]
 
@@ -92,16 +96,8 @@ class StandaloneHost(ReportChannel):
 
 
 @pytest.fixture
-async def hosts(
-    virtual_time: None, monkeypatch: pytest.MonkeyPatch
-) -> AsyncIterator[list[StandaloneHost]]:
+async def hosts(virtual_time: None) -> AsyncIterator[list[StandaloneHost]]:
     """Yield two hosts, of which the first runs the VM."""
-
-    async def is_reachable(addresses: Iterable[str]) -> bool:
-        await asyncio.sleep(1)
-        return any(host.is_up and host.address in addresses for host in link)
-
-    monkeypatch.setattr(report_exchange, "is_reachable", is_reachable)
     link: list[StandaloneHost] = []
     for address in "ab":
         link.append(StandaloneHost(address, link))
@@ -114,13 +110,9 @@ async def hosts(
 
 
 @pytest.mark.parametrize("is_transient", [False, True])
-@pytest.mark.parametrize("is_other_up", [False, True])
-async def test_dead_vm_can_be_fenced(
-    hosts: list[StandaloneHost], is_transient: bool, is_other_up: bool
-) -> None:
+async def test_dead_vm_can_be_fenced(hosts: list[StandaloneHost], is_transient: bool) -> None:
     a, b = hosts
     await b.has(OFFLINE)
-    b.is_up = is_other_up
     await a.has(*[] if is_transient else [OFFLINE])
     await a.assert_vouches()
     a.hypervisor.ending = Ending.UNKNOWN
@@ -157,6 +149,8 @@ async def test_later_run_on_a_lost_host_counts(
     await a.assert_refuses("was on another host")
     await a.has(TEST)  # the administrator recovers it
     await a.has(OFFLINE)
+    await a.assert_refuses("does not reply")
+    await a.backend.retire("b", is_sure=True)
     await a.assert_vouches()
 
 
@@ -169,8 +163,191 @@ async def test_restarted_host_asks_before_it_vouches(hosts: list[StandaloneHost]
     await a.assert_refuses()
 
 
-async def test_host_without_daemon_blocks_only_its_own_vms(hosts: list[StandaloneHost]) -> None:
+async def meet_with_another_key(a: StandaloneHost, b: StandaloneHost) -> None:
+    b.key, a.disk, b.disk = b"another key", b"{}", b"{}"
+    a.start()
+    b.start()
+    await a.has(TEST)
+
+
+@pytest.mark.parametrize("proof", ["key", "VM", "both"])
+@pytest.mark.parametrize("is_restarted", [False, True])
+async def test_unreachable_host_blocks_stopped_vms_until_it_is_retired(
+    hosts: list[StandaloneHost], proof: str, is_restarted: bool
+) -> None:
     a, b = hosts
+    if proof == "VM":
+        await meet_with_another_key(a, b)
+    await b.has(*[] if proof == "key" else [OFFLINE])
+    b.is_up = False
+    if is_restarted:
+        a.start()
+    assert (await a.backend.execute(OFF, "test")).was_stopped
+    a.hypervisor.operations.clear()
+    assert "retire" not in await a.backend.retire("b", is_sure=False)
+    await a.assert_refuses("run `unisono fence retire b`")
+    assert "retire b" in a.backend.find_unfenceable()["test"]
+    b.stop()
+    await a.backend.retire("b", is_sure=True)
+    await asyncio.sleep(1)
+    a.start()
+    await asyncio.sleep(1)
+    for data in b.sent:
+        a.received(data, "stranger")
+    await a.assert_vouches()
+    assert not a.backend.find_unfenceable()
+
+
+@pytest.mark.parametrize("is_clock_slow", [False, True])
+async def test_retired_host_is_known_again_once_it_reports(
+    hosts: list[StandaloneHost], monkeypatch: pytest.MonkeyPatch, is_clock_slow: bool
+) -> None:
+    a, b = hosts
+    await a.has(OFFLINE)
+    b.is_up = False
+    await a.backend.retire("b", is_sure=True)
+    if is_clock_slow:
+        monkeypatch.setattr(time, "time_ns", lambda: 1)
+    b.is_up = True
+    await asyncio.sleep(25)
+    b.is_up = False
+    await a.assert_refuses("does not reply")
+
+
+async def test_only_a_silent_host_is_retired(hosts: list[StandaloneHost]) -> None:
+    a, b = hosts
+    await a.has(OFFLINE)
+    for address, error in (("b", "the host at b replies"), ("c", "known hosts: b")):
+        with pytest.raises(UsageError, match=error):
+            await a.backend.retire(address, is_sure=True)
+    b.seed = b"reinstalled"
+    b.start()
+    await a.assert_refuses("does not reply")
+    await a.backend.retire("b", is_sure=True)
+    await a.assert_vouches()
+    b.is_up = False
+    await a.assert_refuses("does not reply")
+
+
+async def test_strangers_cannot_block_a_request(hosts: list[StandaloneHost]) -> None:
+    """They make up hosts, copy a host's entries, and replay its old run after a restart."""
+    a, b = hosts
+    await a.has(OFFLINE)
+    a.start()
+    await asyncio.sleep(2)
+    a.received(notification(Signer(b"b"), Presence.RUNNING, 1), "stranger")
+    report = decode_report(b.sent[-1])
+    assert report is not None and report.entries
+    for number in range(20):
+        signer = Signer(bytes([number]))
+        for kind in ReportKind:
+            a.received(signer.encode(report._replace(host=signer.host, kind=kind)), f"s{number}")
+    await a.assert_vouches()
+    assert not a.backend.find_unfenceable()
+
+
+@pytest.mark.parametrize("has_holder", [False, True])
+async def test_file_without_known_hosts_is_not_taken_for_none(
+    hosts: list[StandaloneHost], has_holder: bool
+) -> None:
+    a, b = hosts
+    await b.has(*[OFFLINE] * has_holder)
+    await a.has(OFFLINE)
+    stored = json.decode(a.disk)
+    del stored["others"]
+    a.disk, b.is_up = json.encode(stored), False
+    a.start()
+    await a.assert_refuses("does not reply" if has_holder else "none has reported")
+    b.is_up = True
+    await asyncio.sleep(15)
+    await a.assert_vouches()
+
+
+@pytest.mark.parametrize("seed", range(12))
+async def test_random_history(hosts: list[StandaloneHost], seed: int) -> None:
+    """The VM starts on either host at any time. In the end, a healthy pair answers."""
+    random, runner, last = Random(seed), hosts[0], hosts[seed % 2]
+    await hosts[1].has(*random.choice(([], [OFFLINE])))
+    is_running = True
+    for _ in range(25):
+        host = random.choice(hosts)
+        match random.randrange(5):
+            case 0:
+                host.is_up = not host.is_up
+            case 1:
+                host.start() if host.receiver is None else host.stop()
+            case 2:
+                runner, is_running = runner if is_running else host, not is_running
+                await runner.has(TEST if is_running else OFFLINE)
+        await asyncio.sleep(random.choice((0.1, 3)))
+        if host.receiver is not None and not (is_running and host is runner):
+            outcome = (await host.backend.execute(STATUS, "test")).outcome
+            assert not (is_running and outcome is Outcome.IS_OFF)
+    for host in hosts:
+        host.is_up = True
+        host.start()
+    await runner.has(OFFLINE)
+    await last.has(TEST)
+    await last.has(OFFLINE)
+    await last.assert_vouches()
+
+
+async def test_checks_name_every_vm_whose_off_is_refused(hosts: list[StandaloneHost]) -> None:
+    a, b = hosts
+
+    async def check(reason: str, host: StandaloneHost = a) -> None:
+        await host.backend.execute(DEVSTATUS, "")
+        predicted = host.backend.find_unfenceable()["test"]
+        assert reason in predicted and predicted in (await host.backend.execute(OFF, "test")).reason
+
+    await b.has(OFFLINE)
+    await a.has(OFFLINE)
+    b.hypervisor.saved = frozenset([UUID])
+    await b.has(TEST)
+    await check("has saved it")
+    b.hypervisor.fault = "down"
+    await b.has()
+    await check("cannot list its VMs")
+    b.hypervisor.fault, b.hypervisor.saved = "", frozenset()
+    await b.has(OFFLINE)
+    assert not a.backend.find_unfenceable() and not b.backend.find_unfenceable()
+    b.is_up = False
+    await check("does not reply")
+    await check("was on another host", b)
+
+
+async def test_gone_vms_are_not_reported_and_only_the_newest_answer(
+    hosts: list[StandaloneHost], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(last_runs, "FENCING_GONE_MAX", 2)
+    a, _ = hosts
+    for name in "xyz":
+        await a.has(TEST, Machine(name, f"uuid-{name}", is_on=True))
+    await a.has(TEST)
+    outcomes = [(await a.backend.execute(OFF, name)).outcome for name in "xyz"]
+    assert outcomes == [Outcome.FAILED, Outcome.DONE, Outcome.DONE]
+    a.sent.clear()
+    await asyncio.sleep(30)
+    tags = {entry.tag for data in a.sent for entry in (decode_report(data) or Mock()).entries}
+    assert make_tag(UUID.encode()) in tags and make_tag(b"uuid-z") not in tags
+
+
+async def test_expired_run_of_unknown_end_is_not_an_unknown_vm(
+    hosts: list[StandaloneHost], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """`unknown = "off"` would report it as off."""
+    monkeypatch.setattr(last_runs, "FENCING_GONE_MAX", 0)
+    a, b = hosts
+    await meet_with_another_key(a, b)
+    assert (await a.backend.execute(STATUS, "other")).outcome is Outcome.UNKNOWN
+    a.hypervisor.ending = Ending.UNKNOWN
+    await a.has()
+    assert (await a.backend.execute(STATUS, "test")).outcome is Outcome.FAILED
+
+
+async def test_host_with_another_key_blocks_only_its_own_vms(hosts: list[StandaloneHost]) -> None:
+    a, b = hosts
+    await meet_with_another_key(a, b)
     await a.has(OFFLINE)
     b.stop()
     await a.assert_vouches()
@@ -179,7 +356,7 @@ async def test_host_without_daemon_blocks_only_its_own_vms(hosts: list[Standalon
     b.stop()
     await asyncio.sleep(60)
     assert "does not reply" in a.backend.find_unfenceable()["test"]
-    await a.assert_refuses("is up but does not reply")
+    await a.assert_refuses("does not reply")
     b.hypervisor.fault = "down"
     b.start()
     await a.assert_refuses("cannot list its VMs")
@@ -235,8 +412,7 @@ async def test_start_needs_every_host_that_has_the_vm(hosts: list[StandaloneHost
     await b.has(OFFLINE)
     await a.has(OFFLINE)
     b.is_up, a.backend.start_on_reboot = False, True
-    assert "unreachable" in (await a.backend.execute(ON, "test")).reason
-    await a.assert_vouches()
+    await a.assert_refuses("does not reply")
     b.is_up = True
     await asyncio.sleep(5)
     assert (await a.backend.execute(ON, "test")).outcome is Outcome.DONE
@@ -294,7 +470,7 @@ async def test_guest_cannot_keep_itself_from_being_fenced(hosts: list[Standalone
             assert (await step(action, "test")).outcome is Outcome.DONE
 
 
-async def test_relayed_reports_do_not_make_a_host_look_unreachable(
+async def test_relayed_reports_do_not_count_as_a_reply(
     hosts: list[StandaloneHost],
 ) -> None:
     a, b = hosts

@@ -8,6 +8,7 @@ consequences and prompt first.
 import asyncio
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -18,7 +19,7 @@ from unisono._os.linux.control_client import ControlError, NotRunning, send_requ
 from unisono._os.linux.endpoint import Endpoint
 from unisono.engine.client.instance import find_instance
 from unisono.fencing.limits import FENCING_CONTROL_SECONDS_MAX
-from unisono.fencing.paths import fenced_control_path, find_fenced_instances
+from unisono.fencing.paths import fenced_control_path, fenced_hosts_path, find_fenced_instances
 
 QUESTIONS: Final = {
     "confirm": "Have you verified that {} is powered off?",
@@ -91,6 +92,13 @@ def _ask_daemon(command: str, directory: Path | None, host: str) -> tuple[str, C
     send = partial(
         send_command, directory, command, **{"vm" if command == "confirm vm" else "host": host}
     )
+    if command == "retire":
+        without_cluster = Endpoint("unisono-fenced", fenced_hosts_path(directory))
+        retire = partial(
+            send_request, without_cluster, FENCING_CONTROL_SECONDS_MAX, command=command, host=host
+        )
+        with suppress(NotRunning):  # a daemon in cluster mode does not serve this socket
+            return retire()["text"], lambda: retire(is_sure=True)["text"]
     return send()["text"], lambda: send(is_sure=True)["text"]
 
 

@@ -16,6 +16,10 @@ Only a coordinator requests it. An agent cannot, because its action has one byte
 """
 AMBIGUOUS_TEXT: Final = "the target matches several VMs: use a UUID or rename one"
 CLONED_TEXT: Final = "VMs with different names have this UUID: give each its own"
+UNSURE_TEXT: Final = (
+    "it is saved, and `off` fails unless libvirt manages the image; the hosts can tell which once "
+    "all run the same release"
+)
 
 
 class Machine(NamedTuple):
@@ -54,6 +58,8 @@ class Inventory(NamedTuple):
     """For those VMs, a mark that differs for each migration. A confirmation covers only one mark,
     so it should survive a restart, but must change if a later migration could have gone unseen.
     """
+    refusals: Mapping[str, str] = MappingProxyType({})
+    """The error with which `off` would fail now, by the identity of each such VM."""
 
 
 class Outcome(Enum):

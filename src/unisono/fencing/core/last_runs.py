@@ -1,7 +1,8 @@
 """What a host without cluster mode knows about the last run of each of its VMs.
 
 A host vouches for a VM without a process only if the VM's last run ended there. Only a run on this
-host leads to that state, and the news of a run elsewhere ends it. `LastRuns` keeps these records.
+host leads to that state, and the news of a run elsewhere ends it. `LastRuns` keeps these records,
+and the *known* hosts: those that have had the VM, or have proved that they hold one of our keys.
 
 Such hosts learn of each other from two datagrams. An announcement reveals that they share a
 multicast group, and a `Report` says which VMs its sender runs.
@@ -16,13 +17,11 @@ from typing import Final, NamedTuple
 
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
-from msgspec import Struct, field
+from msgspec import UNSET, Struct, UnsetType, field
 
 from unisono.fencing.core.backend import Inventory, Machine
-from unisono.fencing.limits import FENCING_HOSTS_MAX
+from unisono.fencing.limits import FENCING_GONE_MAX, FENCING_HOSTS_MAX, FENCING_MACHINES_MAX
 
-VANISHED_MAX: Final = 1_024
-"""Maximum number of records of VMs that no hypervisor lists any more."""
 ADDRESSES_MAX: Final = 8
 """Maximum number of addresses to remember for another host."""
 ANNOUNCEMENT_MAGIC: Final = b"unisono-fenced/1"
@@ -84,13 +83,28 @@ class LastRun(Struct):
         return self.run in (Run.STARTED, Run.ENDED)
 
 
+class OtherHosts(Struct):
+    """What a host knows about the others, apart from the holders of each VM."""
+
+    addresses: dict[str, list[str]] = field(default_factory=dict)
+    """The hosts that must reply about every VM, by host ID."""
+    retired: dict[str, int] = field(default_factory=dict)
+    """When each host was retired. Anybody can replay its earlier reports, so they do not count."""
+    is_unidentified: bool = False
+    """Whether a host was met without being recorded, and none has reported since."""
+    may_have_dropped_vm: bool = False
+    """Whether a record has expired although its VM may have moved to another machine."""
+
+
 class StoredRuns(Struct):
     """The part of `LastRuns` that survives a restart."""
 
     records: dict[str, LastRun] = field(default_factory=dict)
-    """By `Machine.identity`."""
+    """By `Machine.identity`. The VMs that are gone are in the order in which they went."""
     has_met_host: bool = False
     """Whether a host with one of our keys or VMs has ever reported."""
+    others: OtherHosts | UnsetType = UNSET
+    """State level 1 does not require this, and a daemon that does not know it drops it."""
 
 
 class LastRuns:
@@ -101,6 +115,10 @@ class LastRuns:
         self._on_elsewhere = on_elsewhere
         self.stored = stored
         self.records = stored.records
+        if stored.others is UNSET:  # the file does not say which of the holders have our keys
+            holders = {host: at for vm in self.records.values() for host, at in vm.holders.items()}
+            stored.others = OtherHosts(holders, is_unidentified=stored.has_met_host and not holders)
+        self.others = stored.others
         self.inventory = Inventory((), ("the hypervisors have not been read yet",))
         self.processes: Mapping[str, str] = {}
         """The location of each VM that had a process in the latest scan."""
@@ -113,9 +131,11 @@ class LastRuns:
 
     def finish_scan(self, inventory: Inventory, processes: Mapping[str, str]) -> None:
         """Record the VMs and the runs that a scan has found."""
-        is_changed = inventory != self.inventory
-        self.inventory, self.processes = inventory, processes
-        if is_changed:
+        previous, self.inventory, self.processes = self.inventory, inventory, processes
+        if inventory != previous:
+            for vm in previous.machines:  # the records expire from the front
+                if vm.identity in self.records:
+                    self.records[vm.identity] = self.records.pop(vm.identity)
             for vm in inventory.machines:
                 self.records.setdefault(vm.identity, LastRun(vm.name, vm.uuid)).name = vm.name
             if not inventory.errors:
@@ -127,23 +147,26 @@ class LastRuns:
     def _expire_vanished(self) -> None:
         listed = {vm.identity for vm in self.inventory.machines}
         by_name = {vm.name: self.records[vm.identity] for vm in self.inventory.machines}
-        kept = 0
+        room = {False: FENCING_GONE_MAX, True: FENCING_MACHINES_MAX}
         for identity, record in reversed(list(self.records.items())):
             if identity in listed:
                 continue
-            if successor := by_name.get(record.name):  # a transient VM often gets a new UUID
-                successor.holders = successor.holders or record.holders
-            elif record.run is not Run.UNSEEN and kept < VANISHED_MAX:
-                kept += 1
+            is_open, successor = record.run is Run.MIGRATED, by_name.get(record.name)
+            if successor:  # a transient VM often gets a new UUID
+                successor.holders = record.holders | successor.holders
+            is_useful = not successor and (record.run is not Run.UNSEEN or record.holders)
+            if (is_open or is_useful) and room[is_open]:
+                room[is_open] -= 1
                 continue
+            if not successor:  # the VM may be created again, and its holders must still reply
+                self.others.addresses = record.holders | self.others.addresses
+            self.others.may_have_dropped_vm |= record.run not in (Run.UNSEEN, Run.ENDED)
             del self.records[identity]
             self._report_times.pop(identity, None)
 
     def set_run(self, identity: str, run: Run, location: str = "") -> None:
         """Record that a VM's run on this host is over."""
         if record := self.records.get(identity):
-            if record.run is not run:  # the oldest records expire first
-                self.records[identity] = self.records.pop(identity)
             record.run, record.location = run, location or record.location
             self._newer_than_scan.add(identity)
 
@@ -163,12 +186,7 @@ class LastRuns:
         """
         record = self.records[identity]
         has_room = host in record.holders or len(record.holders) < FENCING_HOSTS_MAX
-        addresses = record.holders.get(host, [])
-        is_new = has_room and address not in addresses
-        if is_new:
-            # The first ones stay, because anybody can relay a report from another address.
-            half = ADDRESSES_MAX // 2
-            record.holders[host] = addresses[:half] + [*addresses[half:], address][-half:]
+        is_new = has_room and _add_address(record.holders, host, address)
         if presence is Presence.RUNNING:
             self._on_elsewhere(identity)
         elif has_room:
@@ -185,6 +203,46 @@ class LastRuns:
             return Presence.RESUMABLE
         record = self.records.get(identity)
         return Presence.ENDED if record is not None and record.is_local else Presence.IDLE
+
+    # -- Known hosts -------------------------------------------------------------------------------
+
+    def on_proof(self, host: str, address: str, *, has_key: bool) -> bool:
+        """Record that a host has one of our VMs or keys, and return True if that is news."""
+        others = self.others
+        is_new = others.is_unidentified or not self.stored.has_met_host
+        others.is_unidentified, self.stored.has_met_host = False, True
+        if has_key and (host in others.addresses or not self.has_too_many_hosts):
+            is_new |= _add_address(others.addresses, host, address)
+        return others.retired.pop(host, None) is not None or is_new
+
+    @property
+    def has_too_many_hosts(self) -> bool:
+        """Whether a host with one of our keys may have gone unrecorded."""
+        return len(self.others.addresses) > FENCING_HOSTS_MAX
+
+    def find_known(self, *records: LastRun) -> dict[str, list[str]]:
+        """Return the addresses of the hosts that must reply about these VMs, by host ID."""
+        known = dict(self.others.addresses)
+        for host, addresses in (each for record in records for each in record.holders.items()):
+            known[host] = [*dict.fromkeys(known.get(host, []) + addresses)]
+        return known
+
+    def retire(self, host: str, now_ns: int) -> None:
+        """Stop waiting for a host until it reports again. `now_ns` is the wall clock."""
+        for hosts in (self.others.addresses, *(each.holders for each in self.records.values())):
+            hosts.pop(host, None)
+        retired = self.others.retired
+        retired[host] = max([now_ns, *(each.get(host, 0) for each in self._report_times.values())])
+        if len(retired) > FENCING_HOSTS_MAX:
+            del retired[next(iter(retired))]
+
+
+def _add_address(hosts: dict[str, list[str]], host: str, address: str) -> bool:
+    addresses, half = hosts.get(host, []), ADDRESSES_MAX // 2
+    if address not in addresses:
+        # The first ones stay, because anybody can relay a report from another address.
+        hosts[host] = addresses[:half] + [*addresses[half:], address][-half:]
+    return address not in addresses
 
 
 # -- Announcements ---------------------------------------------------------------------------------

@@ -52,6 +52,7 @@ from unisono.fencing.paths import (
     FENCED_PID_FILES,
     FENCED_RUN_DIR,
     fenced_endpoint,
+    fenced_hosts_path,
     fenced_link_path,
 )
 from unisono.fencing.wire.protocol import KEY_BYTES_MAX
@@ -248,6 +249,7 @@ async def _serve(
             running.report_lost_sockets(service.stop)
             service.start()
             status = running.serve_status(fenced_endpoint(instance), service.status)
+            service.serve_retirements(fenced_hosts_path(instance))
             running.started(service.ready, service.work)
             return await service.stopped
     finally:

@@ -1,7 +1,7 @@
 """Tells the other hosts which VMs this one has, and asks them before it vouches for one.
 
-A host that has had the VM must reply or be unreachable. If it is up and silent, it may have started
-the VM while its daemon was down. Any other host may object, but is not required to reply.
+Every known host must reply, since a silent one may have started the VM. A stranger has neither a
+key nor the UUID of a VM, so it never becomes known and cannot object.
 
 `ReportExchange` runs this protocol between hosts without cluster mode. `ReportChannel` carries its
 datagrams, whichever listeners the hosts have.
@@ -18,8 +18,11 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
+from shlex import quote
 from typing import Final, NamedTuple
 
+from unisono._base.errors import UsageError
+from unisono._base.ids import SECOND
 from unisono._base.limits import READS_PER_WAKE_UP_MAX, SOCKET_BUFFER_BYTES
 from unisono._os.linux.interfaces import local_addresses
 from unisono._os.linux.sockets import grow_buffers, join_group, open_udp, send_to_group
@@ -43,8 +46,6 @@ from unisono.fencing.core.last_runs import (
 )
 from unisono.fencing.core.schema import ListenerSettings, MulticastSettings, TcpSettings
 from unisono.fencing.daemon.interfaces import numeric_host
-from unisono.fencing.daemon.reachability import is_reachable
-from unisono.fencing.daemon.state_files import LAST_RUNS_FILE
 from unisono.fencing.limits import FENCING_HOSTS_MAX
 
 PORT: Final = 1229
@@ -52,12 +53,12 @@ ALL_HOSTS: Final = "224.0.0.1"
 ALL_NODES: Final = "ff02::1"
 REPEAT_SECONDS: Final = 10.0
 """Interval between reports of all VMs, which repair the loss of earlier ones."""
-SILENCE_SECONDS: Final = 2.5 * REPEAT_SECONDS
+CLAIM_SECONDS: Final = 2.5 * REPEAT_SECONDS
+"""How long a reported state is expected to last unless it is repeated."""
 QUERY_SECONDS: Final = 0.25
-QUERY_ATTEMPTS: Final = 4
-PROBE_VALID_SECONDS: Final = 2.0
-"""How long a host counts as unreachable, so that a request is not delayed before and after its
-callback."""
+QUERY_ATTEMPTS: Final = 8
+BYSTANDER_ATTEMPTS: Final = 4
+"""How often a host is asked whose reply is not required."""
 SOURCE_RATE: Final = 500
 DATAGRAMS_MAX: Final = 512
 """Maximum number of queries that await a scan, and of datagrams remembered as duplicates."""
@@ -65,23 +66,25 @@ KEYS_MAX: Final = 16
 """Maximum number of keys that identify a VM by name, so that a query fits in one datagram."""
 _HOST: Final = ""
 """The identity of an entry without a VM, by which hosts with the same key recognise each other."""
-_MUTE: Final = (
-    "the host at {} has had it too, and is up but does not reply: start its unisono-fenced or, if "
-    f"it was reinstalled or removed, delete {LAST_RUNS_FILE} from state_dir while this daemon is "
-    "stopped"
+_SILENT: Final = (
+    "the host at {} may be running it, and does not reply: start its unisono-fenced or, if it is "
+    "off or was reinstalled, run `unisono fence retire {}` on each remaining host"
 )
+_TOO_MANY: Final = f"more than {FENCING_HOSTS_MAX} hosts are known: retire those that are gone"
 
 
 class _Reply(NamedTuple):
     address: str
     is_complete: bool
     presence: Presence
+    time_ns: int
 
 
 class _Query:
     """The replies about one VM, by host."""
 
-    def __init__(self) -> None:
+    def __init__(self, record: LastRun) -> None:
+        self.record = record
         self.replies: dict[str, _Reply] = {}
         self.arrived = asyncio.Event()
         self.digests: list[bytes] = []
@@ -111,15 +114,19 @@ class ReportExchange:
         self._tags: dict[bytes, tuple[bytes, list[str]]] = {}
         """The secret and the VMs behind each tag."""
         self._published: dict[str, Presence] = {}
+        self._is_complete = False
         self._repeat_at = 0.0
         self._duplicates: deque[bytes] = deque(maxlen=DATAGRAMS_MAX)
         self._incoming: deque[tuple[bytes, Report]] = deque(maxlen=DATAGRAMS_MAX)
         self._queries: dict[bytes, _Query] = {}
-        self._heard_at: dict[str, float] = {}
-        self._unreachable_at: dict[str, float] = {}
-        self._mute: set[str] = set()
+        self._heard: dict[str, _Reply] = {}
+        """The hosts that have been heard since they last left a query unanswered."""
+        self._claims: dict[tuple[str, str], tuple[Presence, float]] = {}
+        """The state that each host has reported for each VM, and when that expires."""
+        self._clocks: dict[str, int] = {}
+        """Each host's clock at the latest roll call. A much older report is a replay."""
         # A stored run may have been followed by one on a host that has yet to be heard.
-        self._settled_at = self._now() + QUERY_ATTEMPTS * QUERY_SECONDS * bool(runs.records)
+        self._settled_at = self._now() + BYSTANDER_ATTEMPTS * QUERY_SECONDS * bool(runs.records)
         channel.receiver = self._received
 
     def set_keys(self, keys: Iterable[bytes]) -> None:
@@ -141,18 +148,23 @@ class ReportExchange:
 
     def publish(self, queries: Iterable[tuple[bytes, Report]]) -> None:
         """Reply to the queries, and report what has changed."""
-        if self._channel.refresh():
+        was_complete, self._is_complete = self._is_complete, not self._runs.inventory.errors
+        if self._channel.refresh() or was_complete != self._is_complete:
             self._published = {}
         self._index()
         for nonce, query in queries:
             self._send(ReportKind.REPLY, [secret for secret, _, _ in self._match(query)], nonce)
-        current = {identity: self._runs.presence(identity) for identity in self._secrets}
+        listed = {_HOST, *(vm.identity for vm in self._runs.inventory.machines)}
+        listed.update(key for key, record in self._runs.records.items() if record.holders)
+        # Any other VM is gone. It is reported once more, and then only in replies.
+        identities = listed.union(self._published) & self._secrets.keys()
+        current = {identity: self._runs.presence(identity) for identity in identities}
         if self._now() >= self._repeat_at:
             self._repeat_at = self._now() + REPEAT_SECONDS
             self._send_all(ReportKind.NOTIFICATION, current)
         changed = (identity for identity, _ in current.items() - self._published.items())
         self._send_all(ReportKind.QUERY, changed)
-        self._published = current
+        self._published = {key: state for key, state in current.items() if key in listed}
 
     def _index(self) -> None:
         records = {_HOST: LastRun("", ""), **self._runs.records}
@@ -195,8 +207,10 @@ class ReportExchange:
             self._drop(DropReason.MALFORMED)
         elif report.host != self._signer.host:
             self._duplicates.append(identifier)
-            self._apply(report, address)
-            if report.kind is ReportKind.QUERY:
+            is_stranger = not self._apply(report, address)
+            # A stranger's queries must not push out those of the hosts.
+            has_room = not is_stranger or len(self._incoming) < DATAGRAMS_MAX // 2
+            if report.kind is ReportKind.QUERY and has_room:
                 self._incoming.append((identifier, report))
                 self._wake()
 
@@ -207,109 +221,137 @@ class ReportExchange:
             if identities and hmac.compare_digest(proof, make_tag(secret, report.host)):
                 yield secret, identities, presence
 
-    def _apply(self, report: Report, address: str) -> None:
+    def _apply(self, report: Report, address: str) -> bool:
+        """Record a report, and return False if its sender is a stranger."""
         runs, host = self._runs, report.host.hex()
         query = self._queries.get(report.nonce) if report.kind is ReportKind.REPLY else None
-        self._note_heard(host)
+        oldest = self._clocks.get(host, 0) - int(CLAIM_SECONDS * SECOND)
+        if query is None and report.time_ns <= runs.others.retired.get(host, oldest):
+            # This is a replay, or the host's clock is slow. The next query tells which.
+            self._heard[host] = _Reply(address, report.is_complete, Presence.IDLE, 0)
+            return False
         states: dict[str, Presence] = {}
         for _, identities, presence in sorted(self._match(report), key=lambda match: match[2]):
             states.update(dict.fromkeys(identities, presence))
-        is_changed = bool(states) and not runs.stored.has_met_host
-        runs.stored.has_met_host |= is_changed
-        is_holder = False
+        is_changed = bool(states) and runs.on_proof(host, address, has_key=_HOST in states)
         for identity in states.keys() & runs.records.keys():
             if runs.is_newest_report(identity, host, report.time_ns, is_fresh=query is not None):
                 is_changed |= runs.on_report(identity, host, address, states[identity])
-            is_holder |= host in runs.records[identity].holders
-        if query is not None and (is_holder or len(query.replies) < DATAGRAMS_MAX):
-            presence = max(states.values(), default=Presence.IDLE)
-            query.replies[host] = _Reply(address, report.is_complete, presence)
+                if host in runs.records[identity].holders:
+                    self._claims[host, identity] = states[identity], self._now() + CLAIM_SECONDS
+        is_known = host in runs.find_known(*[query.record] if query else [])
+        presence = max(states.values(), default=Presence.IDLE)
+        reply = _Reply(address, report.is_complete, presence, report.time_ns)
+        limit = DATAGRAMS_MAX * (2 if states else 1)  # strangers leave room for the hosts
+        for replies in (self._heard, *([query.replies] if query else [])):
+            if is_known or host in replies or len(replies) < limit:
+                replies[host] = reply
+        if query is not None:
             query.arrived.set()
         if is_changed:
             self._wake()
-
-    def _note_heard(self, host: str) -> None:
-        self._mute.discard(host)
-        self._unreachable_at.pop(host, None)
-        self._heard_at.pop(host, None)
-        self._heard_at[host] = self._now()
-        if len(self._heard_at) > FENCING_HOSTS_MAX:
-            del self._heard_at[next(iter(self._heard_at))]
+        return is_known or bool(states)
 
     # -- Asking ------------------------------------------------------------------------------------
 
     async def find_objection(self, record: LastRun, *, is_start: bool) -> str:
         """Ask the other hosts, and return why one of them may be running the VM, or ""."""
-        query, down = _Query(), self._since(self._unreachable_at, PROBE_VALID_SECONDS)
-        expected = (self._since(self._heard_at, SILENCE_SECONDS) | record.holders.keys()) - down
+        replies = await self._ask(record, lambda: self._runs.find_known(record))
+        return self._object(record, replies, is_start=is_start)
+
+    def predict_objection(self, record: LastRun) -> str:
+        """Return the result of `find_objection` if each host replied as it last has."""
+        return self._object(record, self._predict_replies(record), is_start=False)
+
+    def is_claimed(self, record: LastRun) -> bool:
+        """Return True if a host that replies has the VM's memory, or had its last run."""
+        return any(reply.presence for reply in self._predict_replies(record).values())
+
+    def _predict_replies(self, record: LastRun) -> dict[str, _Reply]:
+        replies = {}
+        for host in self._runs.find_known(record).keys() & self._heard.keys():
+            presence, until = self._claims.get((host, record.machine.identity), (Presence.IDLE, 0))
+            presence = presence if self._now() < until else Presence.IDLE
+            replies[host] = self._heard[host]._replace(presence=presence)
+        return replies
+
+    def _object(self, record: LastRun, replies: Mapping[str, _Reply], *, is_start: bool) -> str:
+        for host, addresses in self._runs.find_known(record).items():
+            if (reply := replies.get(host)) is None:
+                return _SILENT.format(" or ".join(addresses), quote(addresses[0]))
+            if objection := _judge(reply, is_start=is_start):
+                return f"the host at {reply.address} {objection}"
+        return _TOO_MANY if self._runs.has_too_many_hosts else self._channel.error_message
+
+    async def call_roll(self) -> None:
+        """Find out which hosts have fallen silent, for `predict_objection`."""
+        known = self._runs.find_known(*self._runs.records.values()).keys() & self._heard.keys()
+        replies = await self._ask(LastRun("", ""), lambda: known)
+        self._clocks = {host: reply.time_ns for host, reply in replies.items()}
+        now = self._now()
+        self._claims = {key: claim for key, claim in self._claims.items() if now < claim[1]}
+
+    async def retire(self, address: str, *, is_sure: bool) -> str:
+        """Drop the silent hosts at an address, or unless `is_sure`, return the consequences.
+
+        Raises:
+            UsageError: If no known host has that address, or it replies.
+        """
+        known = self._runs.find_known(*self._runs.records.values())
+        found = {host for host in known if _normalize(address) in map(_normalize, known[host])}
+        if not found:
+            listed = ", ".join(addresses[0] for addresses in known.values()) or "none"
+            raise UsageError(f"no known host has the address {address}; known hosts: {listed}")
+        # A host that was reinstalled replies under a new ID, and only its old one must go.
+        silent = sorted(found - (await self._ask(LastRun("", ""), lambda: found)).keys())
+        if not silent:
+            raise UsageError(f"the host at {address} replies: power it off before you retire it")
+        hosts = " and ".join(f"the host at {' or '.join(known[host])}" for host in silent)
+        if not is_sure:
+            return (
+                f"This host will report its stopped VMs as off without a reply from {hosts}. A VM "
+                "that runs there nevertheless may be started a second time and corrupt its data."
+            )
+        for host in silent:
+            self._runs.retire(host, time.time_ns())
+        self._wake()
+        return f"retired {hosts}, until it reports again; repeat this on each remaining host"
+
+    async def _ask(
+        self, record: LastRun, required: Callable[[], Iterable[str]]
+    ) -> dict[str, _Reply]:
+        """Query all hosts about a VM, or about none, and return the replies that come in time."""
+        query, bystanders = _Query(record), set(self._heard)
+
+        def is_pending() -> bool:
+            is_early = len(query.digests) < BYSTANDER_ATTEMPTS
+            awaited = {*required(), *(bystanders if is_early else ())}
+            return bool(awaited - query.replies.keys()) or self._now() < self._settled_at
+
         try:
-            await self._ask(record.machine.identity, query, expected)
-            silent = record.holders.keys() - query.replies.keys() - down
-            down |= await self._probe({host: record.holders[host] for host in silent})
+            while is_pending() and len(query.digests) < QUERY_ATTEMPTS:
+                self._index()
+                secrets = self._secrets.get(record.machine.identity, ())
+                query.digests.append(self._send(ReportKind.QUERY, secrets))
+                self._queries[query.digests[-1]] = query
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(QUERY_SECONDS):
+                        while is_pending():
+                            query.arrived.clear()
+                            await query.arrived.wait()
         finally:
             for each in query.digests:
                 del self._queries[each]
-        for host in expected - query.replies.keys():
-            self._heard_at.pop(host, None)
-        for host, addresses in record.holders.items():
-            if reply := query.replies.get(host):
-                if objection := _judge(reply, is_start=is_start):
-                    return f"the host at {reply.address} {objection}"
-            elif host not in down:
-                return _MUTE.format(addresses[-1])
-            elif is_start:
-                return f"the host at {addresses[-1]} is unreachable: start the VM by hand"
-        return self._channel.error_message
-
-    def known_objection(self, record: LastRun) -> str:
-        """Return the objection that is to be expected, without asking."""
-        for host in self._mute.intersection(record.holders):
-            return _MUTE.format(record.holders[host][-1])
-        return self._channel.error_message
-
-    async def probe_silent_hosts(self) -> None:
-        """Keep `known_objection` up to date."""
-        records, heard = self._runs.records.values(), self._since(self._heard_at, SILENCE_SECONDS)
-        holders = {host: each.holders[host] for each in records for host in each.holders}
-        self._mute.intersection_update(holders)
-        for host in self._unreachable_at.keys() - holders.keys():
-            del self._unreachable_at[host]
-        for host in holders.keys() - heard:
-            await self._probe({host: holders[host]})
-
-    async def _ask(self, identity: str, query: _Query, expected: set[str]) -> None:
-        def is_pending() -> bool:
-            return bool(expected - query.replies.keys()) or self._now() < self._settled_at
-
-        while is_pending() and len(query.digests) < QUERY_ATTEMPTS:
-            self._index()
-            query.digests.append(self._send(ReportKind.QUERY, self._secrets.get(identity, ())))
-            self._queries[query.digests[-1]] = query
-            with suppress(TimeoutError):
-                async with asyncio.timeout(QUERY_SECONDS):
-                    while is_pending():
-                        query.arrived.clear()
-                        await query.arrived.wait()
-
-    async def _probe(self, hosts: Mapping[str, list[str]]) -> set[str]:
-        """Return those of the hosts that are unreachable."""
-        began = self._now()
-        results = await asyncio.gather(*map(_may_be_up, hosts.values()))
-        silent = hosts.keys() - self._since(self._heard_at, self._now() - began)
-        down = silent - {host for host, is_up in zip(hosts, results, strict=True) if is_up}
-        self._mute = (self._mute | silent) - down
-        self._unreachable_at.update(dict.fromkeys(down, self._now()))
-        return down
-
-    def _since(self, times: Mapping[str, float], seconds: float) -> set[str]:
-        return {host for host, at in times.items() if self._now() - at < seconds}
+        for host in bystanders - query.replies.keys():
+            self._heard.pop(host, None)
+        return query.replies
 
 
-async def _may_be_up(addresses: Iterable[str]) -> bool:
-    try:
-        return await is_reachable(addresses)
-    except OSError:
-        return True
+def _normalize(address: str) -> str:
+    address = address.partition("%")[0]
+    with suppress(ValueError):
+        return str(ip_address(address))
+    return address
 
 
 def _judge(reply: _Reply, *, is_start: bool) -> str:
@@ -319,7 +361,7 @@ def _judge(reply: _Reply, *, is_start: bool) -> str:
         return "is starting or migrating it, or has saved it"
     if is_start and reply.presence is Presence.ENDED:
         return "may have run it more recently: start the VM by hand"
-    return "" if reply.is_complete else "has had it too, and cannot list its VMs"
+    return "" if reply.is_complete else "cannot list its VMs"
 
 
 class ReportChannel:

@@ -18,6 +18,9 @@ from unisono._base.version import VERSION
 from unisono._daemon.file_reload import reload_file
 from unisono._daemon.logs import DaemonLog
 from unisono._os.blocking_calls import BlockingCalls
+from unisono._os.linux.control_server import OWNER, ControlServer, Response
+from unisono._os.linux.endpoint import Endpoint
+from unisono._os.linux.listen_socket import ListenError
 from unisono.fencing.core.access import Access
 from unisono.fencing.core.admission import Admission, Challenges, KeyRing, RateLimiter, ReplayCache
 from unisono.fencing.core.schema import (
@@ -66,7 +69,8 @@ OTHER_HOSTS: Final = (
     "that is lost cannot be fenced: add a cluster section"
 )
 NOT_ALONE: Final = (
-    f"A VM that is off can be fenced only if this host saw its last run end; {ADVICE}"
+    "A VM that is shut off cannot be fenced unless this host saw its last run end and all known "
+    f"hosts reply; {ADVICE}"
 )
 _ADDRESS_HINTS: Final = {
     errno.EADDRINUSE: "; is fence_virtd running?",
@@ -102,6 +106,7 @@ class FencingService:
         self._runs = None if configuration.settings.cluster else LastRunsFile(state_dir, self._warn)
         self._standalone = StandaloneBackend((), self._runs.stored) if self._runs else None
         self._backend = self._standalone or LocalBackend(())
+        self._server: ControlServer | None = None
         self._health = HealthCheck(self._backend.find_failing)
         self._cluster = self._make_cluster(configuration.settings, instance)
         self._replays = ReplayFile(state_dir / REPLAY_FILE, self._warn)
@@ -134,6 +139,16 @@ class FencingService:
         self._spawn(self._await_hypervisors())
         self._spawn(self._health.run())
 
+    def serve_retirements(self, path: Path) -> None:
+        """Serve `unisono fence retire`, unless cluster mode does so on its own socket."""
+        if self._standalone is not None:
+            endpoint = Endpoint("unisono-fenced", path)
+            self._server = ControlServer(endpoint, OWNER, execute=self._retire)
+            try:
+                self._server.start()
+            except ListenError as reason:
+                self._warn(f"cannot open {path}, so `unisono fence retire` will fail: {reason}")
+
     def stop(self, reason: str, *, status: int = 0, clean: bool = True) -> None:
         """Resolve `stopped`, after which the owner must call `close`.
 
@@ -149,6 +164,8 @@ class FencingService:
         for listener in self._listeners.values():
             listener.close()
             await listener.wait_closed()
+        if self._server is not None:
+            self._server.close()
         await cancel_all(list(self._tasks))
         if self._cluster is not None:
             await self._cluster.close()
@@ -196,17 +213,26 @@ class FencingService:
             "dropped": dict(statistics.dropped),
         }
         if self._cluster is not None:
-            fencing["cluster"] = cluster = self._cluster.status()
-            fencing["unfenceable"] = cluster["unfenceable"]
-        if self._standalone is not None:
-            fencing["unfenceable"] = len(self._standalone.find_unfenceable())
+            fencing["cluster"] = self._cluster.status()
         if backend := self._cluster.backend if self._cluster else self._standalone:
+            reasons = backend.find_unfenceable()
+            fencing["unfenceable"], fencing["unfenceable_vms"] = len(reasons), reasons
             fencing["name_conflicts"] = sorted({*backend.find_conflicts().values()})[:NAMES_MAX]
         return {"daemon": {"version": VERSION, "uptime_seconds": uptime}, "fencing": fencing}
 
     def work(self) -> int:
         """Return the number of requests answered or dropped so far."""
         return self._statistics.count()
+
+    async def _retire(self, request: dict[str, Any], _peer: object) -> Response | None:
+        assert self._standalone is not None and self._runs is not None
+        match request:
+            case {"command": "retire", "host": str(address)}:
+                is_sure = request.get("is_sure") is True
+                text = await self._standalone.retire(address, is_sure=is_sure)
+                await self._runs.flush()
+                return {"text": text}
+        return None
 
     # -- Configuration -----------------------------------------------------------------------------
 

@@ -1,7 +1,7 @@
 """The backend of a host without cluster mode.
 
 The host answers for every VM whose process it has. It vouches for any other VM only if that VM's
-last run ended here and no other host objects, or if it has been told that it is alone.
+last run ended here and every known host agrees, or if it has been told that it is alone.
 """
 
 import asyncio
@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from unisono._base.errors import UsageError
 from unisono.fencing.core.admission import DropReason
 from unisono.fencing.core.backend import AMBIGUOUS_TEXT, Inventory, Machine, Outcome, Result, find
 from unisono.fencing.core.last_runs import LastRun, LastRuns, Run, StoredRuns
@@ -37,7 +38,7 @@ POLL_SECONDS: Final = 2.0
 """Interval between scans without an event. QEMU without libvirt starts without one."""
 PAUSE_SECONDS_MIN: Final = 0.02
 """Minimum pause between two background scans, which any machine on the link can trigger."""
-PROBE_SECONDS: Final = 10.0
+ROLL_CALL_SECONDS: Final = 10.0
 ADVICE: Final = (
     'if no other host can run this host\'s VMs, set single_host = "yes" in section fence_virtd'
 )
@@ -49,7 +50,7 @@ _DOUBTS: Final = {
     Run.ELSEWHERE: "its last known run was on another host, which must answer for it",
 }
 _UNHEARD: Final = (
-    "other hosts receive the same requests, but none has reported its VMs: run this release of "
+    "there are other hosts, but none has reported its VMs: run this release of "
     f"unisono-fenced on them and admit UDP port 1229, or {ADVICE}"
 )
 
@@ -119,27 +120,46 @@ class StandaloneBackend(LocalBackend):
             await wait_until_set(self._is_stale, POLL_SECONDS)
 
     async def watch_hosts(self) -> None:
-        """Look for hosts that are up without their daemon, until cancelled."""
+        """Look for hosts that have fallen silent, until cancelled."""
         while True:
-            await asyncio.sleep(PROBE_SECONDS)
-            if self._exchange is not None:
-                await self._exchange.probe_silent_hosts()
+            await self._call_roll()
+            await asyncio.sleep(ROLL_CALL_SECONDS)
+
+    async def _call_roll(self) -> None:
+        if self._exchange is not None:
+            await self._exchange.call_roll()
+
+    async def retire(self, address: str, *, is_sure: bool) -> str:
+        """Stop waiting for the host at an address; see `ReportExchange.retire`."""
+        if self._exchange is None:
+            raise UsageError("this host waits for no other, because single_host is set")
+        return await self._exchange.retire(address, is_sure=is_sure)
 
     def find_unfenceable(self) -> dict[str, str]:
         """Return the reason, by name, for each VM that is this host's to fence but cannot be."""
         runs, found = self._runs, {}
-        listed = {vm.identity for vm in runs.inventory.machines}
-        for identity, record in runs.records.items():
-            is_ours = record.is_local or (record.run is Run.UNSEEN and not self.knows_other_hosts)
-            is_current = identity in listed or (runs.inventory.errors and record.run is Run.STARTED)
-            if is_ours and is_current and identity not in runs.processes:
-                objection = self._exchange.known_objection(record) if self._exchange else ""
-                if reason := "; ".join(runs.inventory.errors) or self._judge(record) or objection:
-                    found[record.name] = reason
+        inventory, errors = runs.inventory, "; ".join(runs.inventory.errors)
+        listed = {vm.identity for vm in inventory.machines}
+        if errors:
+            listed.update(key for key, each in runs.records.items() if each.run is Run.STARTED)
+        for identity in sorted(listed):
+            record, reason = runs.records[identity], inventory.refusals.get(identity)
+            if not reason and identity not in runs.processes:
+                objection = self._exchange.predict_objection(record) if self._exchange else ""
+                doubt = errors or self._judge(record) or objection
+                reason = "" if self._is_left_to_other_host(record) else doubt
+            if reason:
+                found[record.name] = reason
         for name in self.find_conflicts():
-            if isinstance(find(runs.inventory, name), Result):
+            if isinstance(find(inventory, name), Result):
                 found[name] = AMBIGUOUS_TEXT
         return found
+
+    def _is_left_to_other_host(self, record: LastRun) -> bool:
+        """Return True if a host that replies will answer for the VM, or name it in its checks."""
+        if record.is_local or self._exchange is None:
+            return False
+        return self._exchange.is_claimed(record)
 
     def find_conflicts(self) -> dict[str, str]:
         """Return a warning for each name that several VMs of this host have."""
@@ -150,7 +170,9 @@ class StandaloneBackend(LocalBackend):
     def find_vanished(self, target: str) -> Machine | None:
         """Return a VM that has run here and that no hypervisor lists, such as a transient one."""
         records = [each for each in self._runs.records.values() if self._owner(each)]
-        found = find(Inventory(tuple(record.machine for record in records)), target)
+        latest = {record.name: record for record in records}  # an open migration may be older
+        machines = (x.machine for x in records if latest[x.name] is x or x.name != target)
+        found = find(Inventory(tuple(machines)), target)
         return found if isinstance(found, Machine) else None
 
     def may_be_on(self, machine: Machine) -> bool:
@@ -174,6 +196,16 @@ class StandaloneBackend(LocalBackend):
             elif await self._find_local_doubt(vm) == MIGRATED:
                 return Result(Outcome.SILENT, MIGRATED)
         return Result(Outcome.DONE)
+
+    async def execute(self, action: int, target: str, request: str = "", only: str = "") -> Result:
+        """Execute a request. A monitor request also checks that the other hosts reply."""
+        if action == DEVSTATUS:
+            await self._call_roll()
+        return await super().execute(action, target, request, only)
+
+    async def find_failing(self) -> set[str]:
+        """Check that the other hosts reply, and return the hypervisors that do not."""
+        return (await asyncio.gather(super().find_failing(), self._call_roll()))[0]
 
     async def release(self, request: str) -> None:
         """Do nothing, because these hosts do not coordinate their responses."""
@@ -207,7 +239,9 @@ class StandaloneBackend(LocalBackend):
         if machine and (owner := self._owner(self._runs.records[machine.identity])):
             return LocatedVm(machine, (owner,), (), ())
         # `unknown = "off"` turns UNKNOWN into "off".
-        return vm._replace(outcome=Outcome.FAILED) if self.knows_other_hosts else vm
+        may_be_dropped = self._exchange is not None and self._runs.others.may_have_dropped_vm
+        is_doubted = self.knows_other_hosts or may_be_dropped
+        return vm._replace(outcome=Outcome.FAILED) if is_doubted else vm
 
     async def _stop(self, vm: LocatedVm) -> tuple[Hypervisor, Stopped]:
         if not vm.has_process and (doubt := await self._find_doubt(vm)):
@@ -284,4 +318,5 @@ class StandaloneBackend(LocalBackend):
         if self._exchange is None:
             return MIGRATED if record.run is Run.MIGRATED else ""
         is_unheard = self.shares_requests and not self._runs.stored.has_met_host
+        is_unheard |= self._runs.others.is_unidentified
         return _DOUBTS[record.run] or (_UNHEARD if is_unheard else "")

@@ -205,7 +205,7 @@ class LastRunsFile:
         """Write any changes, and wait for that."""
         self.save()
         assert self._task is not None
-        await self._task
+        await asyncio.shield(self._task)
 
     async def _save(self) -> None:
         while (data := encode(self.stored)) != self._written:
