@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import TypeAlias
+from unittest.mock import Mock
 
 import pytest
 
@@ -18,7 +19,15 @@ from unisono.fencing.agent.options import Options
 from unisono.fencing.commands.check import ConnectionAttempts
 from unisono.fencing.commands.command import parser
 from unisono.fencing.commands.command import run as fence
-from unisono.fencing.wire.protocol import HOST_LIST, HOSTS_END, STATUS_OFF, SUCCESS, encode_host
+from unisono.fencing.wire.protocol import (
+    EXPLANATION,
+    FAIL,
+    HOST_LIST,
+    HOSTS_END,
+    STATUS_OFF,
+    SUCCESS,
+    encode_host,
+)
 
 Run: TypeAlias = Callable[..., tuple[int, str, str]]
 ONE_ATTEMPT = ("--timeout", "1")
@@ -146,6 +155,24 @@ def test_cluster_responses_may_come_from_different_hosts(
     assert (status, output) == (0, "vm (host 127.0.0.3) was on and is now off\n")
 
 
+def test_gone_vm_is_off_unless_fence_virtd_says_so(
+    ask: Callable[..., tuple[int, str, str]],
+) -> None:
+    off, explained = bytes((STATUS_OFF,)), bytes((EXPLANATION,)) + b"\n"
+    assert ask(["status", "vm"], listed(), off, explained) == (3, "vm is off\n", "")
+    assert ask(["status", "vm"], listed(), off, bytes((FAIL,)))[0] == 1
+
+
+def test_check_fails_for_a_vm_that_is_on_but_refuses_off(
+    ask: Callable[..., tuple[int, str, str]],
+) -> None:
+    ok, refusal = bytes((SUCCESS,)), b"vm cannot be fenced: it was saved to a file\n"
+    responses = ok + refusal, listed(("vm", UUID), ("other", ""))
+    status, output, _ = ask(["check", "vm"], *responses, ok, bytes((FAIL,)) + refusal)
+    assert status == 1 and f"FAILED  machine    {refusal.decode()}" in output
+    assert "can be fenced" not in ask(["check"], *responses)[1]
+
+
 @pytest.mark.long
 def test_ambiguous_vm_name_is_rejected(
     ask: Callable[..., tuple[int, str, str]],
@@ -243,6 +270,10 @@ def test_check_warns_about_independent_hosts(monkeypatch: pytest.MonkeyPatch, ru
         return responses
 
     monkeypatch.setattr("unisono.fencing.commands.machines.send_request_to_all", two_hosts)
+    monkeypatch.setattr(
+        "unisono.fencing.commands.machines.send_request",
+        lambda options, *_: Mock(result=SUCCESS, explanation=f"host {options.hosts[0][-1]} warns"),
+    )
     status, output, _ = run("check")
-    assert status == 0
+    assert status == 0 and "host 1 warns" in output and "host 2 warns" in output
     assert "WARNING hosts      several hosts answer independently (192.0.2.1, 192.0.2.2)" in output

@@ -38,6 +38,8 @@ from unisono.fencing.wire.protocol import (
 FINGERPRINT_DIGITS: Final = 12
 PROBE_SECONDS: Final = 1
 """Timeout for a probe with different options. A host that accepts them responds immediately."""
+MONITOR_SECONDS: Final = 4
+"""Timeout for an independent host. It stays silent if it can fence none of its VMs."""
 _COPY_KEY: Final = "Copy the key from a host: `scp HOST:/etc/cluster/fence_xvm.key {0}`"
 
 
@@ -83,11 +85,13 @@ def check(options: Options, transport: str) -> Iterator[Stage]:
         if transport == MULTICAST
         else _check_stream(options, transport, key)
     )
+    warnings = []
     for stage in stages:
         yield stage
         if not stage.is_ok:
             return
-    yield from _check_vms(options, transport, key)
+        warnings += [stage.text] if stage.name == "monitor" else []
+    yield from _check_vms(options, transport, key, warnings)
 
 
 def _check_key(options: Options, key: bytes) -> Stage:
@@ -251,7 +255,10 @@ def _check_stream(options: Options, transport: str, key: bytes) -> Iterator[Stag
 # -- Permissions and VMs ---------------------------------------------------------------------------
 
 
-def _check_vms(options: Options, transport: str, key: bytes) -> Iterator[Stage]:
+def _check_vms(
+    options: Options, transport: str, key: bytes, warnings: list[str]
+) -> Iterator[Stage]:
+    """Check the target, or else list all VMs. `warnings` has what `monitor` has reported."""
     hosts = Hosts(options, transport, key)
     try:
         machines = hosts.machines()
@@ -263,7 +270,13 @@ def _check_vms(options: Options, transport: str, key: bytes) -> Iterator[Stage]:
     names = ", ".join(dict.fromkeys(vm.name for vm in machines)) or "none"
     target = options.plug
     if not target:
-        yield Stage("machines", bool(machines), f"can be fenced from here: {names}", (
+        for host in hosts.responders if len(hosts.responders) > 1 else ():
+            for stage in _report_monitor(hosts.send(DEVSTATUS, "", host, MONITOR_SECONDS)):
+                if stage.text not in warnings:  # only one of them has answered the first request
+                    warnings.append(stage.text)
+                    yield stage
+        verdict = "listed, with the problems above" if warnings else "can be fenced from here"
+        yield Stage("machines", bool(machines), f"{verdict}: {names}", (
             () if machines else ("Check backends and groups in the hosts' fence_virt.conf",)
         ))  # fmt: skip
         return
@@ -288,7 +301,14 @@ def _check_vms(options: Options, transport: str, key: bytes) -> Iterator[Stage]:
         yield _diagnose_unknown_state(target, reason, is_independent=len(hosts.responders) > 1)
     else:
         state = "on" if response.result == SUCCESS else "off"
-        yield Stage("machine", True, f"{target} can be fenced and is {state}")
+        # A VM with a known state may still refuse `off`, which only `monitor` reveals.
+        monitor = hosts.send(DEVSTATUS, target, known.host)
+        if monitor.result != SUCCESS and (reason := monitor.explanation or monitor.failure_reason):
+            yield Stage("machine", False, reason, ("Run `unisono doctor` on the hosts",))
+        elif monitor.explanation.startswith(f"{known.name} cannot be fenced"):
+            yield Stage("machine", True, monitor.explanation, is_warning=True)
+        else:
+            yield Stage("machine", True, f"{target} can be fenced and is {state}")
 
 
 def _warn_about_independent_hosts(responders: list[str]) -> Stage:

@@ -22,7 +22,7 @@ from unisono.fencing.agent.transports import AUTHENTICATED_TRANSPORTS
 from unisono.fencing.commands import hook
 from unisono.fencing.commands.check import Stage, check
 from unisono.fencing.commands.confirm import QUESTIONS, vouch
-from unisono.fencing.commands.machines import HostError, Hosts, Report
+from unisono.fencing.commands.machines import HostError, Hosts, Machine, Report
 from unisono.fencing.paths import fenced_endpoint
 from unisono.fencing.wire.protocol import HASH_NAMES, OFF, ON, REBOOT
 
@@ -52,8 +52,9 @@ ACTIONS: Final = {
     "check": "diagnose the path to the hosts without affecting any VM",
     "confirm": "confirm that a lost host is powered off, for the fencing daemons and the replicas "
     "on this host, or with --vm, that a VM that has migrated is off (as root)",
-    "retire": "declare that a lost host will stay powered off (as root, on a host in cluster mode)",
-    "hook": "install, remove or show the status of the libvirt hook (likewise)",
+    "retire": "declare that a lost host will stay powered off (as root; without cluster mode, "
+    "on each remaining host)",
+    "hook": "install, remove or show the status of the libvirt hook (as root, in cluster mode)",
     "versions": "show the release of each host's daemon (on a host in cluster mode)",
 }
 POWER_ACTIONS: Final = {"off": OFF, "on": ON, "reboot": REBOOT}
@@ -107,8 +108,8 @@ def parser() -> CommandParser:
     parser.add_argument("action", metavar="ACTION", choices=ACTIONS, help=meanings)
     parser.add_argument(
         "machine", metavar="MACHINE", nargs="?",
-        help="name or UUID of the VM; for confirm and retire, the name of the host; "
-        "for hook, one of install, remove and status",
+        help="name or UUID of the VM; for confirm and retire, the name of the host, or its "
+        "address without cluster mode; for hook, one of install, remove and status",
     )  # fmt: skip
     parser.add_argument("--vm", metavar="NAME", help="with confirm: name or UUID of a migrated VM")
     parser.add_argument(
@@ -236,11 +237,14 @@ def _list(hosts: Hosts, namespace: argparse.Namespace) -> int:
 
 def _status(hosts: Hosts, namespace: argparse.Namespace) -> int:
     known = hosts.find(namespace.machine)
-    if known is None:
+    if known is not None:
+        state = hosts.state(namespace.machine, known.host)
+    elif hosts.is_gone(namespace.machine):
+        known, state = Machine(namespace.machine, "", False, ""), "off"
+    else:
         raise HostError(
             f"no host lists {namespace.machine!r}: run `unisono fence check` to diagnose"
         )
-    state = hosts.state(namespace.machine, known.host)
     if namespace.json:
         print(json.dumps({**known._asdict(), "is_on": state == "on"}, indent=2))
     else:

@@ -13,6 +13,8 @@ from unisono.fencing.agent.options import Options, pack_address
 from unisono.fencing.agent.transports import MULTICAST, Response, send_request, send_request_to_all
 from unisono.fencing.wire.protocol import (
     DENIED,
+    EXPLAIN,
+    EXPLANATION,
     HOST_LIST,
     HOSTLIST,
     OFF,
@@ -102,11 +104,18 @@ class Hosts:
             raise failure(response)
         return "on" if response.result == SUCCESS else "off"
 
-    def send(self, action: int, machine: str, host: str = "") -> Response:
-        """Send one request, accepting only the response of `host` if several hosts respond."""
-        return send_request(
-            self.options_for(action, machine, host), self._transport, self._key, _ignore
+    def is_gone(self, machine: str) -> bool:
+        """Return True if a VM that no host lists is off. fence_virtd says that of any name."""
+        return (
+            self.send(STATUS, machine, seconds_max=QUERY_SECONDS_MAX).result == STATUS_OFF
+            and self.send(EXPLAIN, machine, seconds_max=QUERY_SECONDS_MAX).result == EXPLANATION
         )
+
+    def send(self, action: int, machine: str, host: str = "", seconds_max: int = 0) -> Response:
+        """Send one request, accepting only the response of `host` if several hosts respond."""
+        options = self.options_for(action, machine, host)
+        options.timeout = min(options.timeout, seconds_max or options.timeout)
+        return send_request(options, self._transport, self._key, _ignore)
 
     def options_for(self, action: int, machine: str = "", host: str = "") -> Options:
         """Return a copy of the options, adjusted for one request."""

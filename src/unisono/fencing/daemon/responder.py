@@ -21,7 +21,15 @@ from unisono._base.log_events import Level
 from unisono._daemon.logs import DaemonLog
 from unisono.fencing.core.access import Access, Source
 from unisono.fencing.core.admission import POWER_ACTIONS, DropReason
-from unisono.fencing.core.backend import AMBIGUOUS_TEXT, Backend, Machine, Outcome, Result, find
+from unisono.fencing.core.backend import (
+    AMBIGUOUS_TEXT,
+    UNSURE_TEXT,
+    Backend,
+    Machine,
+    Outcome,
+    Result,
+    find,
+)
 from unisono.fencing.core.responses import encode_explanation, encode_machines, encode_result
 from unisono.fencing.daemon.standalone import StandaloneBackend
 from unisono.fencing.limits import FENCING_AGE_SECONDS_MAX, FENCING_REQUEST_SECONDS_MAX
@@ -49,7 +57,7 @@ MONITOR_GRACE_SECONDS: Final = 3.0
 """How long a failure may take to clear, as in a restart of libvirtd. Pacemaker tries four times."""
 MONITOR_POLL_SECONDS: Final = 0.5
 NAMES_MAX: Final = 5
-"""Maximum number of VMs that one warning names."""
+"""Maximum number of VMs for which one warning gives a reason."""
 HEALTH_CHECK_INTERVAL_SECONDS_MIN: Final = 1.0
 """Minimum time between two health checks, since any local user can trigger one."""
 
@@ -280,14 +288,15 @@ async def assess_device(
     served = [vm for vm in served if target and _is_named(vm, target)] or served
     blocked = [*dict.fromkeys(vm.name for vm in served if vm.name in reasons)]
     problems = [f"{name} cannot be fenced: {reasons[name]}" for name in blocked[:NAMES_MAX]]
-    if len(blocked) > NAMES_MAX:
-        problems.insert(0, f"{len(blocked)} VMs cannot be fenced")
+    if len(blocked) > NAMES_MAX:  # the names come first, because the response is truncated
+        problems.insert(0, f"{len(blocked)} VMs cannot be fenced: {', '.join(blocked)}")
     problems += sorted({conflicts[vm.name] for vm in served if vm.name in conflicts})[:NAMES_MAX]
     if errors:  # they can name the VMs of other groups
         problems += errors if access.allows_all else ["a hypervisor is not responding"]
     # A VM that seems to be off may be running on the hypervisor that does not respond.
     # A device that does not use an ambiguous name as its target may well use UUIDs.
     stuck = {name for name in blocked if reasons[name] != AMBIGUOUS_TEXT or name == target}
+    stuck -= {name for name in blocked if reasons[name] == UNSURE_TEXT}
     is_useful = any(vm.name not in stuck and (vm.is_on or not errors) for vm in served)
     outcome = Outcome.DONE if is_useful or not problems else Outcome.FAILED
     if is_healthy and local.reason:  # a warning, which must not fail the device
