@@ -290,6 +290,15 @@ def test_unfenceable_vms_are_reported() -> None:
     assert (state, finding.text) == (State.DEGRADED, "2 VM(s) cannot be fenced")
 
 
+def test_unfenceable_vms_are_named_with_their_reasons() -> None:
+    reasons = {"a": "lost", "b": "saved", "c": "lost"}
+    status = {"fencing": {**HEALTHY_HOST, "unfenceable": 3, "unfenceable_vms": reasons}}
+    assert [tuple(each)[:2] for each in examine_fencing(status, FENCED)[1]] == [
+        ("a, c cannot be fenced", "The reason: lost"),
+        ("b cannot be fenced", "The reason: saved"),
+    ]
+
+
 @pytest.mark.slow
 def test_host_whose_fencing_daemon_has_stopped_is_reported_by_the_others(
     tmp_path: Path, stack: ExitStack
@@ -312,7 +321,7 @@ def test_host_whose_fencing_daemon_has_stopped_is_reported_by_the_others(
     second.stop()
     first.wait_until(lambda: "not running on 1 host" in str(check()), "notice the absence")
     assert check().state is State.NOT_SERVING  # the absent host has no hook
-    assert "VM(s) cannot be fenced" in str(check())
+    assert any(each.text.endswith(" cannot be fenced") for each in check().findings)
 
 
 @pytest.mark.parametrize(

@@ -44,6 +44,17 @@ def test_initial_config_is_valid_and_not_overwritten(
     assert "listeners.tcp.address: found nowhere" in capsys.readouterr().err
 
 
+def test_file_of_fence_virtd_gets_a_warning(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    file, key = tmp_path / "conf", tmp_path / "key"
+    main(["-c", "-f", str(file), "--key-file", str(key), "--backend", "null", "--uri", "web"])
+    file.write_text(file.read_text().replace('single_host = "no";', ""))
+    assert main(["-t", "-f", str(file)]) == 0
+    warning = capsys.readouterr().err
+    assert "shut off cannot be fenced" in warning and 'set single_host = "yes"' in warning
+
+
 def test_initial_config_with_cpg_is_in_cluster_mode(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

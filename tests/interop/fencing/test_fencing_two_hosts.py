@@ -107,7 +107,7 @@ def test_unfenceable_guest_is_reported_without_disabling_the_device(site: TwoHyp
     shell(observer, "echo 0 >/run/power2")
     site.wait_until(lambda: site.cluster_status()["hosts"] == 1, "host2 is lost")
     check_that_only_web2_is_unfenceable()
-    assert "1 VM(s) cannot be fenced" in shell(one, "! unisono doctor")
+    assert "web2 cannot be fenced" in shell(one, "! unisono doctor")
     assert "\nunisono_fencing_unfenceable_vms 1" in shell(one, "unisono metrics --fenced")
     assert "web2 cannot be fenced" in shell(observer, "! unisono fence check web2")
     web1 = shell(one, QEMU_PID)

@@ -12,7 +12,7 @@ _RECOVER_HOSTS: Final = (
 )
 _COMPARE_VERSIONS: Final = "`unisono fence versions` shows the release on each host"
 _LIST_UNFENCEABLE: Final = "`unisono fence check` in a VM names them and their hosts' problems"
-_DECLARE_SINGLE_HOST: Final = 'If no other host can run them, set single_host = "yes"'
+
 _GUARD_HOSTS: Final = (
     "Check `unisono fence hook status` on each host. If one cannot have the hook, set "
     "cluster.confirmation_seconds to the least time from its power-on to the start of a VM"
@@ -88,11 +88,10 @@ def examine_fencing(status: dict[str, Any], commands: Commands) -> Report:
     cluster = fencing.get("cluster")
     migrated = (cluster or {}).get("migrated", ())
     problems += map(_describe_migration, migrated)
-    if (count := fencing.get("unfenceable", 0)) > len(migrated):
-        remedy = _RECOVER_HOSTS if cluster else _DECLARE_SINGLE_HOST
-        problems.append(
-            Finding(f"{count} VM(s) cannot be fenced", f"{_LIST_UNFENCEABLE}. {remedy}")
-        )
+    reasons = fencing.get("unfenceable_vms", {})
+    problems += _describe_refusals({vm: why for vm, why in reasons.items() if vm not in migrated})
+    if (count := fencing.get("unfenceable", 0)) > max(len(migrated), len(reasons)):
+        problems.append(Finding(f"{count} VM(s) cannot be fenced", _LIST_UNFENCEABLE))
     for conflict in fencing.get("name_conflicts", ()):
         text, _, remedy = conflict.rpartition(": ")
         problems.append(Finding(text, remedy[:1].upper() + remedy[1:]))
@@ -124,6 +123,14 @@ def examine_fencing(status: dict[str, Any], commands: Commands) -> Report:
         text = f"The libvirt hook is installed but not active: {hook['problem']}"
         problems.append(Finding(text, f"Run `{install}` again"))
     return report_running(blockers, problems, notes)
+
+
+def _describe_refusals(reasons: dict[str, str]) -> Iterator[Finding]:
+    names: dict[str, list[str]] = {}
+    for name, reason in reasons.items():
+        names.setdefault(reason, []).append(name)
+    for reason, each in names.items():
+        yield Finding(f"{', '.join(each)} cannot be fenced", f"The reason: {reason}")
 
 
 def _describe_migration(name: str) -> Finding:

@@ -247,7 +247,9 @@ class _Reader:
             groups=self._groups(known_keys),
             cluster=self._cluster(),
             unknown=daemon.text("unknown"),
-            single_host=daemon.text("single_host") == "yes",
+            single_host=(
+                daemon.text("single_host") == "yes" if "single_host" in daemon.given else None
+            ),
             start_on_reboot=daemon.text("start_on_reboot") == "yes",
             state_dir=daemon.text("state_dir") or f"/var/lib/{self._name}",
             requests_max=daemon.number("requests_max"),

@@ -366,7 +366,8 @@ class FencingSettings:
     cluster: ClusterSettings | None = None
     """Cluster mode settings, or None for a standalone host."""
     unknown: str = "fail"
-    single_host: bool = False
+    single_host: bool | None = None
+    """None if the file does not say, which means no."""
     start_on_reboot: bool = False
     state_dir: str = "/var/lib/unisono-fenced"
     requests_max: int = 2048

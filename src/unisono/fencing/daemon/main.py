@@ -45,7 +45,7 @@ from unisono.engine.client.instance import find_instance
 from unisono.fencing.core.configuration import load
 from unisono.fencing.core.schema import BACKENDS, DEFAULT_KEY_FILE, LISTENERS, ClusterSettings
 from unisono.fencing.daemon.config_file import DEFAULT_FILE, Configuration, read_configuration
-from unisono.fencing.daemon.service import FencingService
+from unisono.fencing.daemon.service import NOT_ALONE, FencingService
 from unisono.fencing.daemon.standalone import ADVICE
 from unisono.fencing.daemon.state_files import LOCK_NAME, STATE_FILES, check_state_format
 from unisono.fencing.paths import (
@@ -137,6 +137,8 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
     if options.test or options.protect_keys:
         for warning in configuration.warnings:
             print(f"{warning} (warning)", file=sys.stderr)
+        if configuration.settings.cluster is None and configuration.settings.single_host is None:
+            print(f"{NOT_ALONE} (warning)", file=sys.stderr)
         print(f"{path}: configuration is valid")
         return 0
     settings = configuration.settings
