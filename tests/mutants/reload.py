@@ -158,5 +158,13 @@ POSTPONED: Final = (
         "postponement.remember_outsiders()",
         "pass",
     ),
+    Mutant(
+        "stale-expected-votes-stay",
+        "A node keeps the expected votes of an inquorate peer that has missed a reload.",
+        QuorumState,
+        "evaluate",
+        "{} if quorate else self._find_higher_claims()",
+        "{}",
+    ),
 )
 """The rules of a pending reload. test_reload_mutants catches them."""

@@ -69,6 +69,16 @@ CASES = {
             Step("agree", file=File("111-11")),
         ),
     ),
+    "stale-expected-votes-stay": (
+        CONVERGENCE,
+        history(
+            FOUR,
+            Step("cut", (1,)),
+            write(File("11"), 2, 3, 4),
+            Step("reload", (2,), pause_ms=2_000),
+            Step("agree", file=File("11")),
+        ),
+    ),
 }
 """The promise that each mutant breaks, and a history that shows it."""
 DIRECTED = {

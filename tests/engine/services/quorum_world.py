@@ -111,6 +111,7 @@ class QuorumModel:
                 state.verdict.quorate,
                 state.expected_votes,
                 state.all_votes,
+                frozenset(state._borrowed.items()),
                 state.highest_expected,
                 state.last_man_deadline is None,
                 state.is_collecting,

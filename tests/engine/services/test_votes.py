@@ -97,6 +97,53 @@ def test_lone_node_starts_without_quorum() -> None:
     assert quorate(bus) == [False]
 
 
+def start_apart(*sizes: int) -> Bus:
+    """Return nodes that are each alone, and whose files list the given numbers of nodes."""
+    bus = Bus(Node(one, ServiceManager(settings(one, size))) for one, size in enumerate(sizes, 1))
+    bus.form(*([one] for one in bus.nodes))
+    bus.settle()
+    return bus
+
+
+def meet_stale_node() -> Bus:
+    """Return nodes 1 to 3, of which node 1 still has a file of seven, and has met node 2."""
+    bus = start_apart(7, 3, 3)
+    bus.form([1, 2], [3])
+    bus.settle()
+    assert quorate(bus) == [False] * 3
+    return bus
+
+
+@pytest.mark.parametrize("rings", [[], [[1, 2]], [[1, 2, 3]]], ids=["met", "again", "all"])
+def test_expected_votes_of_an_inquorate_node_leave_with_it(rings: list[list[int]]) -> None:
+    bus = meet_stale_node()
+    for ring in rings:
+        bus.form(ring)
+        bus.settle()
+        assert quorate(bus) == [False] * 3
+    bus.form([1], [2, 3])
+    bus.settle()
+    assert quorate(bus) == [False, True, True]
+
+
+def test_expected_votes_of_an_inquorate_node_apply_while_it_stays() -> None:
+    """Its file may be the newer one, under which the absent nodes have a majority."""
+    bus = meet_stale_node()
+    bus.form([1, 2], [3])
+    bus.settle()
+    assert quorate(bus) == [False] * 3
+
+
+def test_expected_votes_stay_once_a_ring_has_been_quorate_under_them() -> None:
+    bus = start_apart(5, 3, 3)
+    bus.form([1, 2, 3])
+    bus.settle()
+    assert quorate(bus) == [True] * 3
+    bus.form([1], [2, 3])
+    bus.settle()
+    assert quorate(bus) == [False] * 3
+
+
 def test_two_node_survivor_stays_quorate() -> None:
     bus = cluster(2, quorum=TWO_NODE)
     bus.form([1], [2])

@@ -7,7 +7,6 @@ from tests.simulation.administration.history import File, History, Step, draw_hi
 from tests.simulation.administration.run import Run
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono.engine.net.links.path_mtu import PathMtu
-from unisono.testing.simulator.checkers import Violation
 
 THREE, FIVE = File("111"), File("11111")
 
@@ -60,11 +59,6 @@ def test_restarted_node_needs_a_quorum_under_its_own_new_file() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.xfail(
-    raises=pytest.RaisesExc(Violation, match="^convergence: "),
-    strict=True,
-    reason="node 2 keeps the expected votes of node 1, although that had no quorum",
-)
 def test_restart_of_a_node_that_missed_a_reload_restores_quorum() -> None:
     steps = (
         Step("cut", (1,)),

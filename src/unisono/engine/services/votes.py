@@ -72,6 +72,12 @@ class QuorumState:
         self.all_votes = 0
         """The votes of the whole cluster, even while a quorate partition expects fewer."""
         self.expected_votes = 0
+        self._borrowed: dict[NodeId, int] = {}
+        """The members of an inquorate ring that expect more than `all_votes`, and how many.
+
+        Such a value applies only while its node stays, or once a ring has been quorate under it.
+        The node may have missed a reload, and its value would otherwise outlive its restart.
+        """
         self.voters = {node_id: Voter(self._own_votes(), 0, 0, NodeState.MEMBER)}
         self.members: frozenset[NodeId] = frozenset((node_id,))
         self.removed: set[NodeId] = set()
@@ -221,6 +227,9 @@ class QuorumState:
             voter.has_announced = False
             if node != self.node_id and node not in survivors:
                 voter.state = NodeState.DEAD
+        if borrowed := self._borrowed:
+            self._borrowed = {node: borrowed[node] for node in borrowed.keys() & survivors}
+            self._update_expected(max([self.all_votes, *self._borrowed.values()]))
 
     def record_votes(self, origin: NodeId, info: NodeInfo) -> bool:
         """Record a node's announced votes. Return False if the node table is full."""
@@ -273,6 +282,7 @@ class QuorumState:
         expected = [voter.expected_votes for voter in quorate or announced]
         if self.keeps_expected:
             expected.append(self.expected_votes)
+        self._borrowed = {} if quorate else self._find_higher_claims()
         self._update_expected(max(expected, default=self.all_votes))
         # Survivors resolve a tie as this node does; for newcomers, rely on their quorate flag.
         stays_quorate = any(
@@ -294,6 +304,13 @@ class QuorumState:
         )
         window = self.options.last_man_standing_window_ns
         self.last_man_deadline = Nanos(now + window) if starts_window else None
+
+    def _find_higher_claims(self) -> dict[NodeId, int]:
+        if self.options.expected_votes_tracking:  # it keeps the highest value from any source
+            return {}
+        announced = filter(self._has_votes_from, self.members)
+        claims = {node: self.voters[node].expected_votes for node in announced}
+        return {node: votes for node, votes in claims.items() if votes > self.all_votes}
 
     def _has_votes_from(self, node: NodeId) -> bool:
         return node in self.voters and self.voters[node].has_announced
@@ -346,7 +363,8 @@ class QuorumState:
         """
         self._rivals_expected = 0
         configured = max(self.configured_votes, self.highest_expected)
-        self._is_expected_stale = self.all_votes != configured and not keeps_expected
+        is_changed = self.all_votes != configured or bool(self._borrowed)
+        self._is_expected_stale = is_changed and not keeps_expected
         self.device.votes = self.options.device_votes
         for node in self.settings.nodes:
             if node.node_id in self.voters:
@@ -391,10 +409,11 @@ class QuorumState:
     def _update_expected(self, votes: int, *, for_all: bool = False) -> None:
         """Set the expected votes, to no less than the votes present."""
         if for_all:
-            self.all_votes = 0
+            self.all_votes, self._borrowed = 0, {}
         previous, self.expected_votes = self.expected_votes, max(votes, self.total_votes)
         self._has_tie_breaker &= self.expected_votes == previous
-        self.all_votes = max(self.all_votes, self.expected_votes)
+        known = self.total_votes if self._borrowed else self.expected_votes
+        self.all_votes = max(self.all_votes, known)
         if self.options.expected_votes_tracking:
             self.highest_expected = max(self.highest_expected, self.expected_votes)
         for voter in self.voters.values():
@@ -418,7 +437,8 @@ class QuorumState:
 
     def _tally_from_scratch(self) -> Tally:
         """Return the tally that applies if no member has been quorate before."""
-        must_wait, expected = self.options.wait_for_all, max(self.all_votes, self.total_votes)
+        must_wait = self.options.wait_for_all
+        expected = max(self.all_votes, self.total_votes, *self._borrowed.values())
         return Tally(self.total_votes, expected, is_two_node=self.is_two_node, must_wait=must_wait)
 
     def _set_verdict(self, verdict: Verdict) -> None:
@@ -431,6 +451,7 @@ class QuorumState:
         if not verdict.quorate:
             self._forget_quorum()
             return
+        self.all_votes, self._borrowed = max(self.all_votes, self.expected_votes), {}
         present = self.members - self.removed
         members = {node: voter for node, voter in self.voters.items() if node in present}
         self._last_quorate_votes = {node: voter.votes for node, voter in members.items()}
