@@ -30,6 +30,14 @@ REPLICATION: Final = (
         "len(members)",
     ),
     Mutant(
+        "new-voters-serve-at-once",
+        "A view with new voters serves before a majority has stored the commit of its record.",
+        ReplicaCore,
+        "_enter_view",
+        "if is_joint and view.is_durable:",
+        "if False:",
+    ),
+    Mutant(
         "read-without-a-quorum",
         "A read needs one confirmation too few.",
         ReadIndex,

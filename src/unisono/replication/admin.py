@@ -240,8 +240,7 @@ async def observe(driver: ReplicaDriver) -> StoreStatus:
 async def catch_up(driver: ReplicaDriver) -> None:
     """Wait until the replica has executed everything that was committed before this call.
 
-    This logs an empty operation, with which a majority also stores the commit index. After a mere
-    read, a power cut could make the cluster wait again for voters that have just been removed.
+    This logs an empty operation, with which a majority also stores the commit index.
     """
     # An abandoned barrier stays queued, so submit none while there is no majority.
     await wait_until(driver, lambda: driver.is_synced and not driver.core.client.is_full)

@@ -130,9 +130,9 @@ class Harness:
         return self
 
 
-def store_bootstrap_record() -> Harness:
+def store_bootstrap_record(primary: str = "b") -> Harness:
     """Return a replica that has stored a bootstrap record and has received no acknowledgement."""
-    replica = Harness()
+    replica = Harness(primary=primary)
     replica.deliver(StartViewChange(VIEW, 5))
     start = replica.start_message()
     outgoing = (voters("abc", is_unanimous=True),)
@@ -148,6 +148,48 @@ def test_first_write_is_stored_together_with_the_commit_of_the_bootstrap() -> No
     transaction = replica.core.take_transaction()
     assert transaction is not None
     assert (transaction.metadata.head.index, transaction.metadata.commit) == (2, 1)
+
+
+def test_new_voters_serve_only_once_a_later_entry_has_committed() -> None:
+    replica = store_bootstrap_record()
+    assert not replica.direct(Request)
+    replica.acknowledge("abc")
+    assert replica.direct(Request) == [("b", Request(VIEW, 0, [b""]))]
+    assert not replica.direct(Request)
+    replica.prepare(b"", stored=2)
+    state = replica.core.state
+    assert (replica.core.is_synced, state.executor.view, state.can_execute) == (False, 0, False)
+    replica.store()
+    assert (replica.core.is_synced, state.executor.view) == (True, 5)
+
+
+def test_primary_appends_one_barrier_however_many_ask_for_it() -> None:
+    replica = store_bootstrap_record(primary="a")
+    replica.acknowledge("abc")
+    for name in "bc":
+        replica.deliver(Request(VIEW, 0, [b""]), name)
+        replica.core.take_direct()
+    assert replica.core.state.log.head.index == 2
+
+
+def test_lost_barrier_causes_a_new_view() -> None:
+    replica = store_bootstrap_record()
+    replica.acknowledge("abc")
+    sent = replica.wait(replica.core.settings.tuning.retry_ticks)
+    assert any(isinstance(each, StartViewChange) for each in sent)
+
+
+def test_replica_waits_for_the_barrier_if_only_the_donor_needs_one() -> None:
+    replica = Harness().establish()
+    replica.deliver(StartViewChange(b"view 6", 6))
+    joint = voters("abd"), voters("abc")
+    replica.deliver(report("b", view_id=b"view 6", configurations=joint))
+    start = replica.start_message(replica.core.state.log.head)
+    replica.deliver(replace(start, view_id=b"view 6", record=replace(start.record, number=6)))
+    replica.store()
+    for name in "abc":
+        replica.deliver(ViewStarted(b"view 6", True), name)
+    assert (replica.core.state.commit, replica.core.is_synced) == (2, False)
 
 
 def test_participant_learns_from_the_donor_that_the_bootstrap_has_committed() -> None:

@@ -48,17 +48,17 @@ class FailureModel:
     def on_served(self, host: int, view: int, *, is_read: bool) -> None:
         """Record that a member has served a request that was submitted after its last data loss.
 
-        With disks, a read counts only from the next write, which proves that a majority has stored
-        the commit of the view record. Until then, a power cut can bring back the earlier voters.
+        A read proves which voters are in force. With disks, only the next write shows that a member
+        has recovered, since a read needs nothing from its disk.
         """
         self._serving[host] = view
+        self.is_bootstrapped = True
+        self._voters = [each for each in self._voters if each[0] >= view]
         if is_read and self._plan.is_durable and not self._plan.is_mergeable:
             return
-        self.is_bootstrapped = True
         recovered = {each for each, number in self._serving.items() if number <= view}
         self.impaired -= recovered
         self.stale -= recovered
-        self._voters = [each for each in self._voters if each[0] >= view]
 
     def on_data_lost(self, host: int) -> None:
         """Record that a member has lost some or all of its data."""

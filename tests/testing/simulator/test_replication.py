@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.campaigns.__main__ import main
+from tests.mutants.replication import REPLICATION
 from tests.simulation.replication.generator import generate_plan
 from tests.simulation.replication.history import History, MergeHistory
 from tests.simulation.replication.plan import HOSTS, Action, Plan, Step
@@ -192,11 +193,6 @@ def test_write_in_memory_survives_on_a_primary_that_has_diverged() -> None:
     run_plan(CLUSTERS["memory"]._replace(steps=steps))
 
 
-@pytest.mark.xfail(
-    strict=True,
-    raises=pytest.RaisesExc(Violation, match=r"^liveness.*members \[3, 4\]"),
-    reason="until the commit of a promotion is on disk, a restarted voter needs the old voters too",
-)
 def test_new_voters_serve_after_a_power_cut_that_follows_a_promotion() -> None:
     """Spare 4 replaces voter 2 during a write. Within the next tick, the three others fail."""
     steps = (
@@ -208,3 +204,41 @@ def test_new_voters_serve_after_a_power_cut_that_follows_a_promotion() -> None:
         Step(Action.EXPECT_SERVICE),
     )
     run_plan(SMALL_WINDOW._replace(members=4, spares=1, steps=steps))
+
+
+@pytest.mark.mutant
+def test_power_cut_after_a_promotion_shows_a_missing_barrier() -> None:
+    (mutant,) = (each for each in REPLICATION if each.name == "new-voters-serve-at-once")
+    with mutant.applied(), pytest.raises(Violation, match=r"^liveness.*members \[3, 4\]"):
+        test_new_voters_serve_after_a_power_cut_that_follows_a_promotion()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("action", [Action.READ, Action.WRITE])
+@pytest.mark.parametrize("survivors", [(1, 4), (3, 4)], ids=["primary", "backup"])
+def test_new_voters_serve_whenever_the_power_fails(
+    action: Action, survivors: tuple[int, ...]
+) -> None:
+    """They must as soon as any member has answered a request under the new voters."""
+    for delay_ms in range(4, 24):
+        steps = (
+            Step(Action.RECOVER, pause=1),
+            Step(Action.KILL, (2,), pause=0.002),
+            Step(action, (1, 3, 4), 1, pause=delay_ms / 1_000),
+            Step(Action.POWER_OFF, (1, 3, 4)),
+            Step(Action.START, survivors),
+            Step(Action.EXPECT_SERVICE),
+        )
+        run_plan(SMALL_WINDOW._replace(members=4, spares=1, steps=steps))
+
+
+@pytest.mark.long
+def test_majority_serves_whenever_the_power_fails_after_the_first_start() -> None:
+    for delay_ms in range(4, 40, 2):
+        steps = (
+            Step(Action.START, (1, 2, 3), pause=delay_ms / 1_000),
+            Step(Action.POWER_OFF, (1, 2, 3)),
+            Step(Action.START, (2, 3)),
+            Step(Action.EXPECT_SERVICE),
+        )
+        run_plan(SMALL_WINDOW._replace(steps=steps))

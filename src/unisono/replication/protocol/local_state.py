@@ -84,6 +84,11 @@ class LocalState:
         """The latest view whose record has been in the log, following all earlier commits."""
         self.log = Log()
         self.commit = 0
+        self.held_record = 0
+        """The index of a view record that is executed only together with the next entry, or 0.
+
+        The state machine then learns of a view when that begins to serve, with a barrier too.
+        """
         self.executor = Executor(machine)
         self.has_split = False
         """Whether this replica has found that the other of two voters took over when it did."""
@@ -245,14 +250,19 @@ class LocalState:
         self.commit = max(self.commit, index)
 
     @property
+    def _executable_index(self) -> int:
+        return self.commit - 1 if self.commit == self.held_record else self.commit
+
+    @property
     def can_execute(self) -> bool:
-        """Whether there are committed entries that have not been executed."""
-        return self.executor.position.index < self.commit
+        """Whether there are committed entries that are due to be executed."""
+        return self.executor.position.index < self._executable_index
 
     def execute(self, bytes_max: int = sys.maxsize) -> None:
         """Execute a bounded number of committed entries."""
         executor, log, budget = self.executor, self.log, min(bytes_max, self._tuning.execute_bytes)
-        while executor.position.index < self.commit and budget > 0:
+        end = self._executable_index
+        while executor.position.index < end and budget > 0:
             entry = log[executor.position.index + 1]
             size = len(entry.data) + ENTRY_OVERHEAD_BYTES
             budget -= size

@@ -22,6 +22,10 @@ Each participant announces the view record through the group. The view starts on
 its log have done so. One that has to fetch the log first is sent entries after its announcement, so
 that none can arrive before its view.
 
+A view that changes the voters serves only once one more entry has committed, which is empty if need
+be. Like C_new in Raft's joint consensus (Ongaro, section 4.3), that entry shows any later majority
+of the new voters that the old ones are no longer needed.
+
 If partitions merge, any one replica can start a view. Commits and reads then need an answer from
 every participant, so that the quorums still intersect (Howard et al., "Flexible Paxos").
 
@@ -60,6 +64,8 @@ from unisono.replication.protocol.settings import BUSY_TICKS
 _PAIR: Final = 2
 _DEFERRED_BYTES_MAX: Final = 64 * KIB
 """The size beyond which a batch saves no more time, and is no longer held back."""
+BARRIER_NUMBER: Final = 0
+"""The request number of the empty entry after a change of voters. Executors skip it as a retry."""
 ROUNDS_PER_CHOICE: Final = 32
 """How often a read asks all voters, in case another has become the quickest."""
 
@@ -77,6 +83,10 @@ class ActiveView:
         self.warning = start.warning
         self.first_index = start.position.index + 1
         """The index of the view record."""
+        self.ready_index = self.first_index
+        """The index that must be executed before the view serves."""
+        self.wants_barrier = False
+        """Whether this replica has yet to ask the primary for the entry at `ready_index`."""
         self.participants = {each.process: each for each in start.record.participants}
         self.voters = start.record.voting_processes
         self.quorum_size = configuration.quorum_size
@@ -89,7 +99,7 @@ class ActiveView:
         """With `needs_all`, the last index that each participant is known to have received."""
         self.is_durable = configuration.is_durable
         self.is_established = False
-        """Whether the view record has been executed here, after which requests may be sent."""
+        """Whether `ready_index` has been executed here, after which requests may be sent."""
         self.commit_index = 0
         """The highest index that this view is known to have committed, or 0."""
         may_trail = not (needs_all or start.record.is_forced)
@@ -115,6 +125,20 @@ class ActiveView:
         """At the primary, the backups whose entries wait for `Primary.end_batch`."""
         self._configurations = configurations
         self._have_stored_record: set[bytes] = set()
+
+    def require_barrier(self) -> None:
+        """Serve only once a majority has stored the commit of the view record, with a later entry.
+
+        A majority of the new voters would otherwise wait for the old ones after a power cut.
+        """
+        self.ready_index, self.wants_barrier = self.first_index + 1, True
+
+    def take_barrier(self) -> Request | None:
+        """Return the request for that entry, once, as soon as the view record has committed."""
+        if not (self.wants_barrier and self.commit_index):
+            return None
+        self.wants_barrier = False
+        return Request(self.id, BARRIER_NUMBER, [b""])
 
     def on_started(self, process: ProcessId, *, is_stored: bool) -> None:
         """Record that a participant has the view record.
@@ -232,6 +256,8 @@ class Primary:
         """Queue operations. Return False if the participants have overrun their windows."""
         if self._queued_bytes > self._queued_bytes_max:
             return False
+        if request.number == BARRIER_NUMBER and (self._queue or self._ordered_bytes):
+            return True  # every participant asks, but any one entry will do
         for number, data in enumerate(request.operations, request.number):
             self._queue.append((sender, number, data))
             self._queued_bytes += len(data) + ENTRY_OVERHEAD_BYTES

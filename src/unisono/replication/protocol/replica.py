@@ -230,6 +230,7 @@ class ReplicaCore:
 
     def _leave_view(self) -> None:
         self.view = self._role = self._view_change = self._start = self.blocked = None
+        self.state.held_record = 0
         self.reads.unsent += self.lease.give_up()
         self.reads.restart()
         self._wants_to_join = False
@@ -359,6 +360,8 @@ class ReplicaCore:
                 view.busy_ticks = BUSY_TICKS
                 if view.confirmations_needed == 1:
                     self._finish_reads(view)
+            if view.wants_barrier and (barrier := view.take_barrier()):
+                self._send_request(barrier, view)
             if view.is_established and self.client.unsent:
                 self._send_requests(view)
             head = self.state.log.head
@@ -394,10 +397,13 @@ class ReplicaCore:
     def _send_requests(self, view: ActiveView) -> None:
         client, view.busy_ticks = self.client, BUSY_TICKS
         while client.unsent and (request := client.take_request(view.id)):
-            if view.primary == self._me:
-                self._on_request(request, self._me, view)
-            else:
-                self._direct.append(((view.primary,), encode_message(request), False))
+            self._send_request(request, view)
+
+    def _send_request(self, request: Request, view: ActiveView) -> None:
+        if view.primary == self._me:
+            self._on_request(request, self._me, view)
+        else:
+            self._direct.append(((view.primary,), encode_message(request), False))
 
     def _on_request(self, request: Request, sender: ProcessId, view: ActiveView) -> None:
         if not (isinstance(self._role, Primary) and self._role.on_request(request, sender)):
@@ -493,7 +499,7 @@ class ReplicaCore:
         is_idle = view is not None and not view.busy_ticks
         has_time = is_idle and self._overrun_bytes <= self._tuning.window_bytes // 4
         state.execute(PROMPT_BYTES_MAX if has_time else self._tuning.execute_bytes)
-        if view is None or state.executor.position.index < view.first_index:
+        if view is None or state.executor.position.index < view.ready_index:
             return
         session = state.executor.sessions[self.client.id]
         if view.is_established:
@@ -709,6 +715,12 @@ class ReplicaCore:
         self.view = view = ActiveView(
             start, state.configurations, needs_all=self.settings.is_mergeable
         )
+        # The donor's report counts too, since this may be the only replica that knows of a commit.
+        donor = self.peers.get(start.donor)
+        is_joint = len(state.configurations) > 1 or (donor and len(donor.configurations) > 1)
+        if is_joint and view.is_durable:
+            view.require_barrier()
+            state.held_record = view.first_index
         self._last_view, self._was_primary = start.record.number, view.primary == self._me
         state.lag_bytes = self._tuning.retained_bytes_max if view.trailing else 0
         if view.primary == self._me:
@@ -934,8 +946,9 @@ class ReplicaCore:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether it `has_requests`, or entries that are not known to be committed."""
-        return self.has_requests or self.state.commit < self.state.log.head.index
+        """Whether it `has_requests`, or awaits the commit of its entries or of a barrier."""
+        awaited = max(self.state.log.head.index, self.view.ready_index if self.view else 0)
+        return self.has_requests or self.state.commit < awaited
 
     def on_transfer(self, peer: ProcessId) -> None:
         """Record that a large message to or from `peer` has made progress since the last tick.
@@ -1123,7 +1136,7 @@ class ReplicaCore:
         if state.commit >= view.first_index:
             assert state.commit <= view.commit_index, "an entry is committed without a quorum"
         if view.is_established:
-            has_executed = state.executor.position.index >= view.first_index
+            has_executed = state.executor.position.index >= view.ready_index
             assert has_executed, "a client could miss what earlier views have committed"
         if view.is_durable and me in view.voters:
             assert self.settings.is_durable, "a voter would forget its acknowledgements"
