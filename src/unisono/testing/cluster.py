@@ -43,6 +43,7 @@ from unisono.store.client.url import MEMBER_RUN_DIR
 from unisono.store.embedded.running_member import MemberSpec, parse_failover, starter
 from unisono.store.server.gateway.listeners import listener
 from unisono.store.wire.addresses import UNIX
+from unisono.testing.first_founding import FoundingReplica
 from unisono.testing.ipc_server import Direction, Labels, SimulatedIpcServer
 from unisono.testing.loop import Deadlock, VirtualLoop, task_owner, waiting_location
 from unisono.testing.members import (
@@ -53,7 +54,7 @@ from unisono.testing.members import (
     start_simulated,
 )
 from unisono.testing.process import Process, ProcessState
-from unisono.testing.simulated_host import CheckedReplica, SimulatedDisk, SimulatedHost
+from unisono.testing.simulated_host import SimulatedDisk, SimulatedHost
 from unisono.testing.simulator import cluster as simulated
 from unisono.testing.simulator.checkers import Violation, group_checkers, ring_checkers
 from unisono.testing.simulator.cluster import engine_settings
@@ -116,6 +117,9 @@ class Cluster:
     Each node has a simulated disk, on which its member keeps its data. A spawned program may pass
     `data_dir` instead. Give each node its own temporary directory: the files are real, but writes
     take virtual time, so the run stays deterministic.
+
+    The first store grants locks immediately. One that starts after all disks have been wiped has
+    the lock delay of any new cluster.
 
     Args:
         nodes: The number of nodes. Their IDs are 1 to `nodes`.
@@ -188,6 +192,7 @@ class Cluster:
             Random(f"{seed}/clients"),
         )
         self._members = StoreMembers(self.spawn)
+        self._create_replica = partial(FoundingReplica, {}, on_broken=self._on_broken_invariant)
         self._loop: VirtualLoop | None = None
         self._clocks = dict.fromkeys(node_ids, EPOCH_NS)
         """The offset of each node's wall clock from virtual time, in nanoseconds."""
@@ -727,7 +732,7 @@ class Cluster:
         context.run(lease_host.set, host := self._create_host(process))
         context.run(process_table.set, host)
         context.run(run_inline.set, True)
-        context.run(core_factory.set, partial(CheckedReplica, on_broken=self._on_broken_invariant))
+        context.run(core_factory.set, self._create_replica)
         context.run(store_factory.set, open_store)
         context.run(entropy.set, Random(f"{self.seed}/{process}").randbytes)
         context.run(task_owner.set, None if process is None else process.tasks)

@@ -19,7 +19,7 @@ import unisono.store.embedded.api  # noqa: F401  # saves each forked process the
 from tests.rigs.processes.programs import Process, running
 from tests.support import forked
 from unisono import blocking
-from unisono.cli.demo.local_cluster import free_network, make_key
+from unisono.cli.demo.local_cluster import end_lock_delay, free_network, make_key
 
 SECONDS_MAX = 60
 PEER_PORT, CLIENT_PORT = 17_800, 17_801
@@ -77,6 +77,7 @@ class MemberCluster(ExitStack):
         self.key_file = make_key(directory, "cluster.key")
         self.members: dict[int, Member] = {}
         self._options, self._fork = options, fork
+        self._awaits_founding = size > 1
 
     @cached_property
     def credentials(self) -> Path:
@@ -93,7 +94,10 @@ class MemberCluster(ExitStack):
         return file
 
     def start(self, *numbers: int) -> None:
-        """Start some members together, and wait until they accept clients."""
+        """Start some members together, and wait until they accept clients.
+
+        The first time that all of them run, this also ends the new cluster's lock delay.
+        """
         processes = {}
         for number in numbers:
             arguments = ["--listen", self.peers[number], "--peers", *self.peers, *self._options]
@@ -101,6 +105,9 @@ class MemberCluster(ExitStack):
             arguments += [f"--key-file={self.key_file}", f"--data-dir={self.directory}/{number}"]
             processes[number] = self.enter_context(self._run("member", "--json", *arguments))
         self.members |= {number: Member(process) for number, process in processes.items()}
+        if self._awaits_founding and len(self.members) == len(self.numbers):
+            self._awaits_founding = False
+            end_lock_delay(self.directory / "0.sock")
 
     def kill(self, *numbers: int) -> None:
         processes = [self.members.pop(number).process for number in numbers]

@@ -42,6 +42,8 @@ async def members(
         await asyncio.gather(*(stack.enter_async_context(node) for node in nodes))
         for node in nodes:
             await until(node, lambda status: len(status["members"]) == number)
+        if has_store:
+            await nodes[0].admin.end_lock_delay()
         yield nodes
 
 

@@ -61,6 +61,8 @@ async def members(directory: Path, size: int = 1) -> AsyncIterator[Members]:
         async with asyncio.timeout(60):
             for number in range(size):
                 await cluster.start(number)
+            if size > 1:
+                await cluster.nodes[0].admin.end_lock_delay()
             yield cluster
     finally:
         await cluster.stop()

@@ -25,13 +25,14 @@ from types import FrameType
 from typing import TYPE_CHECKING, Final, cast
 
 import unisono._os.linux
+from unisono import blocking
 from unisono._base.errors import ClusterError, CsError, UnisonoError
 from unisono._os.command import find_program
 from unisono.ais.paths import ais_status_endpoint
 from unisono.engine.client.daemon_status import read_status
 from unisono.engine.client.sync.node import connect
 from unisono.store.client.member_options import DEFAULT_NAMESPACE
-from unisono.store.client.url import member_socket
+from unisono.store.client.url import format_url, member_socket
 
 if TYPE_CHECKING:
     from unisono.engine.status import Status
@@ -285,6 +286,17 @@ def await_service(daemons: Sequence[AisDaemon]) -> None:
 
     for daemon in daemons:
         daemon.wait_until(partial(is_serving, daemon), "start serving")
+
+
+def end_lock_delay(path: Path) -> None:
+    """Wait for a store that has just been founded in new directories, and let it grant locks.
+
+    Raises:
+        UnisonoError: If the store does not start in time.
+    """
+    url = format_url([f"unix:{path}"])
+    with blocking.connect(url, timeout=START_SECONDS_MAX) as cluster:
+        cluster.admin.end_lock_delay(timeout=START_SECONDS_MAX)
 
 
 # -- their files and addresses ---------------------------------------------------------------------

@@ -20,6 +20,7 @@ from unisono.cli.demo.local_cluster import (
     StoreMember,
     await_members,
     await_service,
+    end_lock_delay,
     make_ais_daemons,
     make_daemons,
     member_status,
@@ -103,6 +104,7 @@ def run(arguments: Sequence[str]) -> int:
             await_service(ais_daemons)
             for member in members:
                 member.wait_until(member.socket.exists, "accept clients")
+            end_lock_delay(members[0].socket)
             if options.command:
                 return _run_command(options.command, daemons, services)
             print("\n".join(usage_hints(daemons)), flush=True)

@@ -15,7 +15,13 @@ from threading import Event
 from typing import Final
 
 from unisono import blocking
-from unisono.cli.demo.local_cluster import PORT, ChildProcess, free_network, make_key
+from unisono.cli.demo.local_cluster import (
+    PORT,
+    ChildProcess,
+    end_lock_delay,
+    free_network,
+    make_key,
+)
 from unisono.cli.demo.scenario import PROGRESS_MIN, WAIT_SECONDS_MAX, Scenario
 from unisono.store.client.url import format_url
 
@@ -129,6 +135,7 @@ def run(scenario: Scenario) -> None:
     scenario.start(*members)
     for member in members:
         member.wait_until(member.socket.exists, "accept clients")
+    end_lock_delay(members[0].socket)
     with shop.running():
         members[0].wait_until(_has_advanced(shop), "serve the clients")
         scenario.watch(shop.describe)

@@ -48,6 +48,7 @@ from unisono.store.limits import (
 from unisono.store.state.catalog import Catalog
 from unisono.store.state.lease_records import LeaseRecord
 from unisono.store.state.leases import LeaseTable
+from unisono.store.state.lock_table import FOUNDING_INDEX
 from unisono.store.state.operations import (
     EndDelay,
     Evict,
@@ -79,8 +80,8 @@ RENEWAL_SPACING_SECONDS: Final = 0.02
 HEDGE_SECONDS: Final = 0.4
 """How long a renewal waits before the primary is asked, or is asked again."""
 LOCK_DELAY: Final = (
-    "no lock is granted until the holders from before a restore, an upgrade or a loss of data "
-    "must have stopped. If they all have, run `unisono admin end-lock-delay`"
+    "this cluster is new or may have lost writes, so no lock is granted until any earlier holders "
+    "must have stopped. If there are none, run `unisono admin end-lock-delay`"
 )
 Notices: TypeAlias = list[tuple[str, int]] | None
 """The holdings that a lease has lost, or None if it has ended."""
@@ -353,9 +354,11 @@ class LeaseExpiry:
         elif not self._driver.is_synced:
             self._set_timer("delay", TICK_SECONDS, self._check_delay)
         elif delay.seconds_left:
-            if not self._has_logged_delay:
+            # Every cluster starts with a delay, which is worth a warning only if a client waits.
+            is_routine = self._delay[0] == FOUNDING_INDEX and not self._catalog.locks.queues
+            if not (self._has_logged_delay or is_routine):
                 LOG.warning("Lock delay of %.0f s: %s", delay.seconds_left, delay.text)
-            self._has_logged_delay = True
+                self._has_logged_delay = True
             self._set_timer("delay", min(delay.seconds_left, TICK_SECONDS), self._check_delay)
         else:
             counters = self._catalog.locks.counters

@@ -33,6 +33,10 @@ SIGNATURES: Final[dict[str, tuple[type, ...]]] = {
 TICKET_BYTES: Final = 400
 """The approximate memory that a ticket occupies besides its name and value."""
 ROWS_PER_RECORD: Final = 64
+FOUNDING_INDEX: Final = 1
+"""The log index of the view that starts an empty cluster."""
+FOUNDING_DELAY_LEVEL: Final = 6
+"""The format level from which that view starts a lock delay."""
 Key: TypeAlias = tuple[int, int]
 """The ID of a session's lease, and the number that its client has given to a ticket."""
 
@@ -241,7 +245,7 @@ class LockTable:
     def start_view(self, index: int, view: ViewRecord) -> None:
         """Delay grants if entries may have been lost, since those may name other holders."""
         counters = self.counters
-        if view.is_forced and index > 1:  # the view that starts an empty log has nothing to lose
+        if view.is_forced and (index > FOUNDING_INDEX or _may_replace_cluster(view)):
             if not counters.delayed_at:
                 # A session without a ticket counts too, since it may have taken a lock since.
                 in_use = (each.seconds for each in self._leases.sessions.values())
@@ -370,6 +374,16 @@ class LockTable:
         first = next(iter(queue.waiters), None)
         if first and not self.counters.delayed_at and first.key[0] in self._leases.live:
             assert not queue.admits(first), "a client would wait forever for a free lock"
+
+
+def _may_replace_cluster(founding: ViewRecord) -> bool:
+    """Return True if an empty cluster must allow for the holders of one that has lost all data.
+
+    Its members cannot tell that from their first start. A member without peers is exempt, because
+    tests and development start those all the time.
+    """
+    configuration = founding.configuration
+    return configuration.level >= FOUNDING_DELAY_LEVEL and len(configuration.voters) > 1
 
 
 def _check_agreement(ticket: Ticket, argument: str, count: int) -> None:
