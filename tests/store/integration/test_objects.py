@@ -20,12 +20,13 @@ Work = Callable[[unisono.Cluster, int], Awaitable[Any]]
 
 def run_everywhere(work: Work, nodes: int = 3, seed: int = 1) -> list[Any]:
     """Run `work(node, node_id)` in one process per node and return the results."""
-    cluster = Cluster(nodes, seed=seed)
+    cluster, everyone = Cluster(nodes, seed=seed), asyncio.Barrier(nodes)
 
     async def work_on_node(instance: Process) -> Any:
         async with instance.member(reconnect=True) as node:
             found = await work(node, instance.node)
             await node.barrier("done", nodes).wait()
+            await everyone.wait()  # the last to learn that it has passed needs a majority for that
             return found
 
     async def main() -> list[Any]:
