@@ -31,17 +31,14 @@ SOCKETS = {
     "named": "named.sock",
     "owner": "owner.sock",
 }
+RESTART = "restart that member with its usual options"
 ENVIRONMENTS = [
-    ({}, "system", "`systemctl enable --now unisono-member`"),
-    ({"URL": "daemon:"}, "system", "`systemctl enable --now unisono-member`"),
-    ({"URL": "unix:"}, "private", "`unisono member`"),
-    ({"INSTANCE": "{}/instance"}, "instance", "`unisono member --daemon --instance {}/instance`"),
-    ({"URL": "daemon:", "INSTANCE": "{}/instance"}, "instance", "--instance {}/instance`"),
-    (
-        {"URL": "unix:{}/named.sock", "INSTANCE": "{}/instance"},
-        "named",
-        "`unisono member --serve unix:{}/named.sock`",
-    ),
+    ({}, "system", "`systemctl restart unisono-member`"),
+    ({"URL": "daemon:"}, "system", "`systemctl restart unisono-member`"),
+    ({"URL": "unix:"}, "private", RESTART),
+    ({"INSTANCE": "{}/instance"}, "instance", RESTART),
+    ({"URL": "daemon:", "INSTANCE": "{}/instance"}, "instance", RESTART),
+    ({"URL": "unix:{}/named.sock", "INSTANCE": "{}/instance"}, "named", RESTART),
 ]
 
 
@@ -118,8 +115,7 @@ def test_advice_needs_no_systemd_where_there_is_none(
     run: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("unisono._os.systemd.RUN_DIR", run / "absent")
-    expected = f"`unisono member --serve unix:{run / SOCKETS['system']}`"
-    assert expected in urls.resolve_url(None, {}).advise()
+    assert RESTART in urls.resolve_url(None, {}).advise()
 
 
 def test_argument_overrides_the_environment(run: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -179,7 +175,7 @@ def test_python_names_the_url_and_the_command_that_starts_its_member(
         "metrics",
     ],
 )
-def test_commands_name_the_url_and_the_command_that_starts_its_member(
+def test_commands_name_the_url_and_advise_a_restart(
     run: Path, monkeypatch: pytest.MonkeyPatch, environment: dict, words: str
 ) -> None:
     set_environment(monkeypatch, run, environment)
@@ -211,7 +207,7 @@ def test_wait_ends_only_if_no_member_has_ever_answered(call: str) -> None:
 
     async def main() -> None:
         async with sim.connect(1) as cluster:
-            with pytest.raises(unisono.Unavailable, match="unisono member --daemon"):
+            with pytest.raises(unisono.Unavailable, match=RESTART):
                 async with asyncio.timeout(15):
                     await wait(cluster)
             if call != "mirror":  # it has the connection's deadline

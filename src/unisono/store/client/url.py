@@ -8,7 +8,6 @@ when they started, and both could hold the same lock.
 from __future__ import annotations
 
 import os
-import shlex
 from collections.abc import Callable, Mapping, Sequence
 from math import inf
 from pathlib import Path
@@ -133,28 +132,24 @@ class Url(NamedTuple):
         return f"No member is selected. Start one with `unisono member`, then: {select}"
 
     def advise(self) -> str:
-        """Return what to do if no member answers."""
-        if self.data_dir:
-            return f"the member of {DATA_DIR_VARIABLE} is starting or has stopped: see its log"
-        if any(map(is_tcp, self.addresses)):  # they are elsewhere, and usually just restarting
-            return f"if the members are running, check the URL {self.text} and the network"
-        start = f"start one with `{self._format_command()}`"
-        if self.text:
-            return f"the URL is {self.text}: {start}, or correct the argument or {URL_VARIABLE}"
-        return (
-            f"{URL_VARIABLE} is not set, so the member must be at {self.addresses[0]}: {start}, or "
-            f"set {URL_VARIABLE}, for example to `unix:` for a plain `unisono member`"
-        )
+        """Return what to do if no member answers.
 
-    def _format_command(self) -> str:
-        address, words = self.addresses[0], ["unisono", "member"]
-        if address == f"{UNIX}{SYSTEM_MEMBER_SOCKET}" and has_systemd():
-            return "systemctl enable --now unisono-member"
-        if self.instance or (self.has_daemon and self.namespace):
-            words += ["--daemon", *(["--instance", str(self.instance)] if self.instance else [])]
-        elif self.text.removeprefix(SCHEME).partition("?")[0] != UNIX:
-            words += ["--serve", address]
-        return shlex.join([*words, *(["--namespace", self.namespace] if self.namespace else [])])
+        It must not suggest a command that starts another member, whose store would be empty.
+        """
+        if self.data_dir:
+            member = f"the member of {DATA_DIR_VARIABLE}"
+            return f"{member} is starting or has stopped: see its log, and restart it if need be"
+        if any(map(is_tcp, self.addresses)):
+            return f"restart any member that is down, or check the URL {self.text} and the network"
+        restart = "restart that member with its usual options"
+        if self.addresses[0] == f"{UNIX}{SYSTEM_MEMBER_SOCKET}" and has_systemd():
+            restart = "restart that member with `systemctl restart unisono-member`"
+        if self.text:
+            return f"the URL is {self.text}: {restart}, or correct the argument or {URL_VARIABLE}"
+        return (
+            f"{URL_VARIABLE} is not set, so the member must be at {self.addresses[0]}: {restart}, "
+            f"or set {URL_VARIABLE}, for example to `unix:` for a plain `unisono member`"
+        )
 
 
 class Destination(NamedTuple):
