@@ -3,6 +3,7 @@
 import os
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -149,6 +150,51 @@ def test_interrupted_restore_cannot_be_opened(tmp_path: Path) -> None:
     assert not (tmp_path / "new" / "main.db").exists()
     restore(tmp_path / "backup", tmp_path / "new")
     load(tmp_path / "new")
+
+
+@pytest.mark.parametrize("is_new", [True, False], ids=["new", "empty volume"])
+def test_restore_never_leaves_a_directory_in_which_a_member_would_start_empty(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_new: bool
+) -> None:
+    """This looks at what a kill would leave, while reading and before each change."""
+    create(tmp_path / "source")
+    backup(tmp_path / "source", tmp_path / "backup")
+    data, states = tmp_path / "new", []
+    if not is_new:
+        data.mkdir(0o700)
+
+    def look(*_arguments: object) -> None:
+        names = {each.name for each in data.iterdir()} if data.exists() else None
+        states.append(names is None or not names.isdisjoint({"restore-incomplete", "main.db"}))
+
+    def after_looking(call: Callable[..., None], *arguments: object, **options: object) -> None:
+        look()
+        call(*arguments, **options)
+
+    for name in ("mkdir", "rename", "rmdir", "fsync") if is_new else ():
+        monkeypatch.setattr(os, name, partial(after_looking, getattr(os, name)))
+    restore(tmp_path / "backup", data, look)
+    assert states and all(states)
+    assert {each.name for each in tmp_path.iterdir()} == {"source", "backup", "new"}
+
+
+def test_truncated_backup_leaves_a_volume_marked(tmp_path: Path) -> None:
+    """A pipe may have broken. A mistake in the arguments leaves the volume as it was."""
+
+    def refuse(_log: object) -> list[str]:
+        raise UsageError("a missing option")
+
+    create(tmp_path / "source")
+    backup(tmp_path / "source", file := tmp_path / "backup")
+    (volume := tmp_path / "volume").mkdir(0o700)
+    with pytest.raises(UsageError):
+        restore(file, volume, list_old_keys=refuse)
+    assert not any(volume.iterdir())
+    file.write_bytes(file.read_bytes()[:-20])
+    with pytest.raises(StorageError, match="damaged"):
+        restore(file, volume)
+    with pytest.raises(StorageError, match="has not finished"):
+        load(volume)
 
 
 def test_member_without_data_is_neither_backed_up_nor_forced(tmp_path: Path) -> None:

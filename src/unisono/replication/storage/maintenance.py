@@ -16,6 +16,7 @@ import sqlite3
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Final, TypeAlias
 
 from msgspec.structs import replace
@@ -208,30 +209,52 @@ def restore(
     progress = progress or _ignore_progress
     if isinstance(file, Path) and file.is_dir():
         raise StorageError(f"{file} is a directory, not a backup")
-    name, contents = read_log(file, progress) if isinstance(file, Path) else file
-    if not _has_view(contents):
-        raise StorageError("the backup has no usable data: use another one")
-    is_mergeable = _is_mergeable(contents)  # it has no cluster from which to detach
-    restored = _as_new_member(contents) if is_mergeable else _force(contents, is_restored=True)
-    old_keys = "\n".join(list_old_keys(NamedLog(name, contents))).encode()
+    with preparing_restore(data_dir, owner):
+        name, contents = read_log(file, progress) if isinstance(file, Path) else file
+        if not _has_view(contents):
+            raise StorageError("the backup has no usable data: use another one")
+        is_mergeable = _is_mergeable(contents)  # it has no cluster from which to detach
+        restored = _as_new_member(contents) if is_mergeable else _force(contents, is_restored=True)
+        old_keys = "\n".join(list_old_keys(NamedLog(name, contents))).encode()
+    with storage_errors("restore into", data_dir), lock_for_maintenance(data_dir):
+        check_is_empty(data_dir)
+        for path in (staging := data_dir / RESTORE_MARKER).iterdir():
+            path.unlink()
+        _restore_log(files := LogFiles(staging), name, restored, progress)
+        if old_keys:
+            write_atomically(staging / OLD_KEYS_NAME, old_keys, mode=0o600)
+        # Scripts take the database for the sign of a complete restore, so it comes last.
+        for path in sorted(staging.iterdir(), key=files.database.__eq__):
+            path.rename(data_dir / path.name)
+        sync_directory(data_dir)
+        staging.rmdir()
+        sync_directory(data_dir)
+
+
+@contextmanager
+def preparing_restore(data_dir: Path, owner: str | None) -> Iterator[None]:
+    """Put `RESTORE_MARKER` into a new or empty directory, before the block reads the backup.
+
+    A member refuses to start there until a restore has succeeded, instead of founding an empty
+    store. A UsageError in the block undoes this, as does a bad backup if the directory is new.
+    """
+    marker = data_dir / RESTORE_MARKER
     with storage_errors("restore into", data_dir):
+        is_new, was_marked = not exists(data_dir), exists(marker)
         create_for(data_dir, owner)
         with lock_for_maintenance(data_dir):
             check_is_empty(data_dir)
-            # Until this is gone, the member refuses to start, instead of starting without data.
-            (staging := data_dir / RESTORE_MARKER).mkdir(0o700, exist_ok=True)
-            sync_directory(data_dir)
-            for path in staging.iterdir():
-                path.unlink()
-            _restore_log(files := LogFiles(staging), name, restored, progress)
-            if old_keys:
-                write_atomically(staging / OLD_KEYS_NAME, old_keys, mode=0o600)
-            # Scripts take the database for the sign of a complete restore, so it comes last.
-            for path in sorted(staging.iterdir(), key=files.database.__eq__):
-                path.rename(data_dir / path.name)
-            sync_directory(data_dir)
-            staging.rmdir()
-            sync_directory(data_dir)
+            create_directory(marker)
+    try:
+        yield
+    except (UsageError, StorageError) as error:
+        if is_new or (isinstance(error, UsageError) and not was_marked):
+            with storage_errors("clean up", data_dir):
+                with lock_for_maintenance(data_dir):
+                    marker.rmdir()
+                if is_new:
+                    data_dir.rmdir()
+        raise
 
 
 # -- Forcing a new cluster -------------------------------------------------------------------------
@@ -432,7 +455,7 @@ def lock_for_maintenance(directory: Path) -> Iterator[None]:
 
 
 def create_for(directory: Path, user: str | None) -> None:
-    """Create a directory unless it exists, and give it to `user` if it is empty.
+    """Create the directory for a restore unless it exists, and give it to `user` if it is empty.
 
     Without a `user`, root creates it as the owner of the nearest existing parent.
     """
@@ -448,12 +471,24 @@ def create_for(directory: Path, user: str | None) -> None:
         raise UsageError(f"{directory} belongs to uid {status.st_uid}, not to {user}: remove it")
     check_directory(directory, owner=0 if needs_chown or os.geteuid() else status.st_uid)
     with nullcontext() if needs_chown else _act_for(status, nearest):
-        create_directory(directory)
+        if nearest != directory:
+            _create_with_marker(directory)
     # Any user can prepare an empty directory in /tmp, and wait for a backup to be restored into it.
     check_path(directory, Role.DIRECTORY, on_behalf=not needs_chown)
     if owner and needs_chown:
         check_is_empty(directory)
+        if exists(marker := directory / RESTORE_MARKER):
+            os.chown(marker, *owner, follow_symlinks=False)
         os.chown(directory, *owner)
+
+
+def _create_with_marker(directory: Path) -> None:
+    """Create both in one step, so that a kill cannot leave what looks like a member's first day."""
+    create_directory(directory.parent)
+    with TemporaryDirectory(prefix=".restore-", dir=directory.parent) as temporary:
+        create_directory(Path(temporary, "data", RESTORE_MARKER))
+        Path(temporary, "data").rename(directory)
+    sync_directory(directory.parent)
 
 
 def check_is_empty(directory: Path) -> None:
