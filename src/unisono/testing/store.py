@@ -14,11 +14,20 @@ from unisono import blocking
 from unisono._base.durations import to_seconds
 from unisono._base.errors import UsageError
 from unisono._base.holds import CLOCK_RATE_RATIO_MAX
+from unisono.replication.levels import LEVELS
+from unisono.replication.protocol.configuration import Configuration
+from unisono.replication.protocol.log import ORIGIN, ViewRecord
+from unisono.replication.protocol.storage import Contents
+from unisono.replication.storage.backup_file import NamedLog
+from unisono.replication.storage.maintenance import restore
 from unisono.replication.store import UnsyncedStore, store_factory
+from unisono.store.client.member_options import DEFAULT_NAMESPACE
 from unisono.store.client.url import format_url
-from unisono.store.server.member import Member
+from unisono.store.server.member import Member, log_name
 
 START_SECONDS_MAX: Final = 60
+ANCESTOR: Final = b"unisono.testing."
+"""The cluster ID of the empty backup from which a store with a `path` starts."""
 TTL_STRETCH: Final = 1.001
 ROUNDING_SECONDS: Final = 0.002
 TMPDIR_BYTES_MAX: Final = 70
@@ -31,6 +40,13 @@ def create_socket_directory() -> tempfile.TemporaryDirectory[str]:
     return tempfile.TemporaryDirectory(dir=None if is_short else "/tmp")  # noqa: S108  # a new one
 
 
+def _restore_empty(data_dir: Path) -> None:
+    """Restore the same empty backup as every other `Store`, so that their clients accept this."""
+    configuration = Configuration(ANCESTOR, (), 1, 1, True, 0, level=LEVELS.high)
+    entry = ViewRecord(1, configuration, (), (), is_forced=False).to_entry(ORIGIN)
+    restore(NamedLog(log_name(DEFAULT_NAMESPACE), Contents(None, None, (), [entry])), data_dir)
+
+
 class Store:
     """One member that runs in a background thread for the duration of a `with` block.
 
@@ -39,7 +55,8 @@ class Store:
     faults. This class is thread-safe.
 
     Args:
-        path: Where to create the socket. The default is a temporary directory.
+        path: Where to create the socket. The default is a temporary directory. A client of one
+            store at this path moves on to the next, as it would after a restore.
 
     Example:
         >>> from unisono.testing import Store
@@ -62,6 +79,8 @@ class Store:
         with ExitStack() as stack:
             directory = Path(stack.enter_context(create_socket_directory()))
             path = self._path or directory / "store"
+            if self._path:
+                _restore_empty(directory / "data")
             self._member = blocking.embedded(
                 "test", data_dir=directory / "data", timeout=START_SECONDS_MAX
             )
@@ -70,6 +89,8 @@ class Store:
             context.run(stack.enter_context, self._member)
             stack.enter_context(self._member.admin.serve(f"unix:{path}"))
             self._member.ready(START_SECONDS_MAX)
+            if self._path:
+                self._member.admin.end_lock_delay(timeout=START_SECONDS_MAX)
             self.url, self._stack = format_url([f"unix:{path}"]), stack.pop_all()
         return self
 
