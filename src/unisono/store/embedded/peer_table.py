@@ -131,6 +131,8 @@ class PeerTable:
         self._is_complete_list = size is None
         self.count = size or len(peers) or 1
         """The size of the complete cluster."""
+        self.guess = ""
+        """Why `count` may be too low, and the remedy. It is empty if there is no such doubt."""
         self.local_name = str(listen or "")
         """The name under which this member is listed, which `locate` sets."""
         self._local = Peer("", 0)
@@ -194,12 +196,20 @@ class PeerTable:
                 f"({format_peers(self._peers)}): use one of them, or add it to the list"
             )
         self.local_name = str(self._choose_name(listed, addresses))
-        for peer in self._peers:
-            if peer not in listed and (count := len(self._resolve(peer, addresses))) > 1:
-                raise UsageError(
-                    f"{peer.host} resolves to {count} addresses: set `size` to the number of "
-                    "members, or use a separate name for each member"
-                )
+        if guess := self._explain_guess([x for x in self._peers if x not in listed], addresses):
+            raise UsageError(guess)
+
+    def _explain_guess(self, peers: Sequence[Peer], addresses: Addresses) -> str:
+        """Return why one of `peers` may stand for several members, or an empty string."""
+        remedy = "set `size` to the number of members, or use a separate name for each member"
+        for peer in peers:
+            if (count := len({*self._resolve(peer, addresses)})) > 1:
+                return f"{peer.host} resolves to {count} addresses: {remedy}"
+            # The name of a service lists only the hosts that are up, and one of them comes first.
+            is_alias = peer.is_name and peer.host != "localhost" and self._peers == (peer,)
+            if is_alias and find_own_name(self._peers, self._listen) is None:
+                return f"the only peer, {peer.host}, is not this host's own name: {remedy}"
+        return ""
 
     def _choose_name(self, listed: list[Peer], addresses: Addresses) -> Peer:
         """Choose among the peers that resolve here. A pod may have a peer's old address."""
@@ -258,6 +268,8 @@ class PeerTable:
             found = {each: peer for peer in self._peers for each in self._resolve(peer, addresses)}
             self._seeds = {node_id_of(address): peer for address, peer in found.items()}
             self.learn(found, 0.0)
+            if self._is_complete_list:
+                self.guess = self._explain_guess(self._peers, addresses)
         names = {**self._seeds, self.node_id: self.local_name} if self._is_complete_list else {}
         all_members = {**self._addresses, self.node_id: self._local}
         return tuple(
