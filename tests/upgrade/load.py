@@ -205,10 +205,7 @@ def _start(client: Client, stack: ExitStack, kind: str, arguments: tuple[str, ..
             client.use_objects(_connect_remotely(stack, arguments))
         case "holder":
             remote = _connect_remotely(stack, arguments)
-            lock = remote.lock("kept")
-            result = lock.acquire()
-            # In 0.5.0 the result is a bool, and the lock itself stands for the acquisition.
-            client.repeat(client.keep_lock, lock if result is True else result)
+            client.repeat(client.keep_lock, remote.lock("kept").acquire())
         case "ledger":
             remote = _connect_remotely(stack, arguments)
             ledger = remote.open("ledger", blocking.Dict)

@@ -1,10 +1,12 @@
-"""The calls of format level 5, beside members and clients of 0.5.0 and after the raise."""
+"""Each format level, beside members and clients of the previous release and after the raise."""
 
 import subprocess
 from collections.abc import Callable
+from itertools import product
 
 import pytest
 from msgspec import msgpack
+from msgspec.structs import replace
 
 from tests.store.formats.recorder import generate_log
 from tests.store.state import test_fuzzing
@@ -14,6 +16,8 @@ from tests.upgrade.load import CREDENTIALS, DATA_DIR
 from tests.upgrade.members import PEERS, SERVED, StandaloneMembers
 from tests.upgrade.releases import Release
 from unisono._base.levels import Levels
+from unisono.replication.protocol.configuration import Voter
+from unisono.replication.protocol.log import decode_view_record
 
 pytestmark = [pytest.mark.slow, pytest.mark.interop, pytest.mark.timeout(600)]
 
@@ -48,6 +52,7 @@ for entry in msgpack.decode(sys.stdin.buffer.read(), type=list[LogEntry]):
     print(hashlib.sha256(b"".join(catalog.snapshot())).hexdigest())
 """
 PUT = "jobs.put('job', key=7).is_new"
+LOCK = "cluster.lock('job').acquire(wait=False).release() is None"
 WATCH = "[event.value for event in items.watch(key=7, after=0).poll()]"
 
 
@@ -72,11 +77,18 @@ def start(members: StandaloneMembers, *releases: Release) -> None:
     members.check_cluster()
 
 
-def test_calls_with_a_key_wait_for_the_raise(
-    deploy: Callable[..., Deployment], release: Callable[[str], Release]
+def stop(members: StandaloneMembers) -> None:
+    for n in NODES:
+        members.stop(n)
+    members.installed.clear()
+
+
+@pytest.mark.parametrize("level", [4, 5])
+def test_store_keeps_its_level_until_the_raise(
+    deploy: Callable[..., Deployment], release: Callable[[str], Release], level: int
 ) -> None:
-    """The cluster is formed by members of both releases, and has a primary of each in turn."""
-    old, new = release("0.5.0"), release("head")
+    """It has members of both releases, and a primary of each in turn. Level 4 is that of 0.5.0."""
+    old, new = release("pinned"), release("head")
     members = deploy(StandaloneMembers, old, new)
     assert isinstance(members, StandaloneMembers)
     hosts = members.hosts
@@ -85,55 +97,63 @@ def test_calls_with_a_key_wait_for_the_raise(
     def admin(*arguments: str) -> dict[str, object]:
         return dict(hosts.query(1, new, "admin", *arguments))
 
-    def check_level_4(*nodes: int) -> None:
-        assert admin("status", DATA_DIR)["level"] == 4
-        for n in nodes:
-            for refusal in call(hosts, new, n, PUT, WATCH):
-                assert refusal.startswith("UsageError") and "raise-level" in refusal, refusal
-            assert call(hosts, old, n, "jobs.discard(jobs.put('job'))") == ["True"]
+    def check_level(*nodes: int) -> None:
+        assert admin("status", DATA_DIR)["level"] == level
+        for n, client in product(nodes, (old, new)):
+            assert call(hosts, client, n, "jobs.discard(jobs.put('job'))", LOCK) == ["True"] * 2
+            if level == 4:
+                for refusal in call(hosts, client, n, PUT, WATCH):
+                    assert refusal.startswith("UsageError") and "raise-level" in refusal, refusal
+            else:
+                assert call(hosts, client, n, WATCH) == ["['seven']"]
 
+    if level == 4:
+        start(members, *[release("0.5.0")] * len(NODES))
+        stop(members)
     start(members, new, new, old)
     assert call(hosts, old, 1, "items.update({7: 'seven', 8: 'eight'})") == ["None"]
     for primary in (3, 1):
         name = PEERS[primary - 1]
         admin("move-primary", DATA_DIR, name)
         hosts.wait("the primary", lambda name=name: admin("status", DATA_DIR)["primary"] == name)
-        check_level_4(1, 3)
+        check_level(1, 3)
     assert "so upgrade it" in str(admin("raise-level", "--yes", DATA_DIR))
 
-    start(members, old, old, old)  # the logs contain the refused commands
-    check_level_4(1)
+    start(members, old, old, old)  # at level 4, the logs contain the refused commands
+    check_level(1)
     start(members, new, new, new)
-    check_level_4(1)
+    check_level(1)
 
     members.finish_upgrade()
     assert call(hosts, new, 1, PUT, PUT, WATCH) == ["True", "False", "['seven']"]
-    for n in NODES:
-        members.stop(n)
-    members.installed.clear()
+    stop(members)
     start(members, new, new, new)
-    assert call(hosts, new, 3, PUT, "jobs.count()") == ["False", "1"]
+    assert call(hosts, new, 3, PUT, "jobs.count()", LOCK) == ["False", "1", "True"]
     (refusal,) = call(hosts, old, 1, "jobs.count()")
     assert "version mismatch" in refusal and "level 6" in refusal, refusal
 
 
-def test_both_releases_have_the_same_snapshots_at_level_4(
-    release: Callable[[str], Release], monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("level", [4, 5])
+def test_both_releases_have_the_same_snapshots(
+    release: Callable[[str], Release], monkeypatch: pytest.MonkeyPatch, level: int
 ) -> None:
-    """The log includes the new commands, whose refusals are stored in the sessions."""
-    monkeypatch.setattr(test_fuzzing, "LEVELS", Levels(4, 4))
-    entries = generate_log()
-    log = msgpack.encode(entries)
+    """The log starts with a founding, and has commands of level 5, whose refusals are stored."""
+    monkeypatch.setattr(test_fuzzing, "LEVELS", Levels(level, level))
+    first, *entries = generate_log()
+    view = decode_view_record(first.data)
+    founders = replace(view.configuration, voters=(Voter(b"a", "a"), Voter(b"b", "b")))
+    founding = replace(view, configuration=founders, is_forced=True)
+    log = msgpack.encode([replace(first, data=msgpack.encode(founding)), *entries])
     assert b"put_with_key" in log and b"follow_up_with_key" in log
     old, new = (
         subprocess.check_output([release(name).command("python"), "-c", REPLAY], input=log).split()
-        for name in ("0.5.0", "head")
+        for name in ("pinned", "head")
     )
-    assert len(old) == len(entries)
+    assert len(old) == 1 + len(entries)
     assert old == new
 
 
-def test_new_cluster_starts_at_level_5(
+def test_new_cluster_starts_at_level_6(
     deploy: Callable[..., Deployment], release: Callable[[str], Release]
 ) -> None:
     new = release("head")
@@ -141,5 +161,5 @@ def test_new_cluster_starts_at_level_5(
     assert isinstance(members, StandaloneMembers)
     members.issue_credentials()
     start(members, new, new, new)
-    assert members.hosts.query(1, new, "admin", "status", DATA_DIR)["level"] == 5
+    assert members.hosts.query(1, new, "admin", "status", DATA_DIR)["level"] == 6
     assert call(members.hosts, new, 2, PUT, PUT) == ["True", "False"]
