@@ -136,6 +136,8 @@ class ReplicaCore:
         """The clock for `serving_since_us`. The driver supplies one that is never stepped."""
         self.is_watched: Callable[[], bool] = lambda: True
         """Returns whether anything is waiting for the operations of other replicas."""
+        self.check_view: Callable[[StartView], None] = lambda start: None
+        """Stops the replica with StorageError if its owner must not take part in a view."""
         self._tuning = settings.tuning
         self._random_bytes = random_bytes
         self._wall_time_ns = wall_time_ns
@@ -666,6 +668,7 @@ class ReplicaCore:
                 raise StorageError(reason)
         if not self.settings.is_mergeable and self._part_from_strangers(start, view_change):
             return
+        self.check_view(start)
         if start.record.configuration.sole not in (b"", self.state.member):
             self.pair.forfeit()
         self._unresponsive = {*self._members} - view_change.reports.keys()
