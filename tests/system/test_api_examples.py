@@ -228,7 +228,7 @@ def test_blocking_examples(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
             if "cluster" in docstring.variables:
                 data_dir = stack.enter_context(TemporaryDirectory())
                 names["cluster"] = stack.enter_context(
-                    blocking.embedded("daemon:", data_dir=data_dir)
+                    blocking.embedded("daemon:", data_dir=data_dir, insecure=True)
                 )
             if "session" in docstring.variables:
                 names["session"] = stack.enter_context(ais.blocking.connect())

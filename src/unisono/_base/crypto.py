@@ -93,6 +93,12 @@ def expand_hex_key(raw: bytes) -> bytes:
     return HKDFExpand(SHA256(), AUTHKEY_BYTES_MIN, b"ust1 hex authkey").derive(root)
 
 
+def derive_member_key(authkey: bytes) -> bytes:
+    """Derive a key for the store's members, from which the authkey cannot be computed."""
+    root = hmac_sha256(_SALT, authkey)
+    return HKDFExpand(SHA256(), AUTHKEY_BYTES_MIN, b"store member key").derive(root)
+
+
 def group_key(sender_key: bytes, sender: int, generation: int) -> bytes:
     """Derive the AEAD key with which node `sender` encrypts its frames in one key generation."""
     context = sender.to_bytes(4, "big") + generation.to_bytes(4, "big")

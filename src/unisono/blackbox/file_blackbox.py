@@ -65,6 +65,8 @@ class FileBlackbox:
 
     def persist(self, directory: Path) -> None:
         """Create the file in a directory that no other member uses. Blocks; raises OSError."""
+        self.close()  # the writer of an earlier file
+        self._is_closing = False
         with suppress(FileNotFoundError):
             (directory / CURRENT).replace(directory / PREVIOUS)
         descriptor = os.open(directory / CURRENT, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)

@@ -126,6 +126,8 @@ class ReplicaDriver:
         """The release that had last written the store when it was loaded, or ""."""
         self.on_status: Callable[[], object] = lambda: None
         """Called when `is_synced` or `storage_error` has changed."""
+        self.on_loaded: Callable[[], object] = lambda: None
+        """Called once the store is loaded. It may raise, to refuse it unchanged."""
         self.on_vote: Callable[[int], object] = lambda quorum: None
         """Called with `core.voting_quorum`, or 0 while it abstains, when that has changed."""
         self.makes_way = False
@@ -639,6 +641,7 @@ class ReplicaDriver:
         self.core.state.retained_bytes = self.core.settings.tuning.retained_bytes
         await run_in_slices(self.core.state.load(contents, defers_replay=defers_replay))
         self._check_contents(contents, store.location)
+        self.on_loaded()
 
     def _check_mode(self, metadata: Metadata, location: str) -> None:
         """Refuse a change of mode, after which two partitions could commit different entries."""

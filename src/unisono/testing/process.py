@@ -20,6 +20,7 @@ import unisono
 from unisono._base.errors import UsageError
 from unisono._base.ids import Buffer, Credentials, Pid
 from unisono._os.linux.endpoint import Endpoint
+from unisono._os.linux.key_file import choose_key
 from unisono.engine.client.aio.backend import Connection
 from unisono.engine.client.aio.node import Node, connect
 from unisono.engine.client.aio.stream import StreamConnection
@@ -119,11 +120,14 @@ class Process:
         Args:
             **options: Keyword arguments of `unisono.embedded`. Without `data_dir`, the member uses
                 its node's simulated disk, where the next member on that node finds its data.
+                Without a key, it is `insecure`.
 
         Returns:
             A `unisono.Cluster`, to be used with `async with`.
         """
         options["data_dir"] = options.get("data_dir") or Path(self, "data")
+        if not choose_key(options.get("key"), options.get("key_file")):
+            options.setdefault("insecure", options.get("key_file") is None)
         return unisono.embedded(self, **options)
 
     def _node(self, **options: Any) -> Node:

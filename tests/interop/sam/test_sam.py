@@ -112,6 +112,7 @@ def wait_until_blocked_on_quorum(lab: RingLab) -> None:
 
 PROGRAM = """
 import os, subprocess
+from unisono.cli.demo.local_cluster import make_key
 from unisono import sam
 keys = ["corosync-cmapctl", f"resources.process.{os.getpid()}."]
 print(sam.Supervisor(keys, quorum=True, publish=True, interval=2).run(), flush=True)
@@ -190,7 +191,8 @@ def test_partitioned_holder_stops_before_the_lock_moves(
     command = [sys.executable, "-m", "unisono.cli.main", "lock", "job", "--restart", "always"]
     command += ["--lease", "4", "--grace", "0.1"]
     member = [sys.executable, "-m", "unisono", "member"]
-    member += ["--daemon"] if has_daemons else ["--peers", *peers, "--key-file", f"{tmp_path}/key"]
+    member += ["--daemon"] if has_daemons else ["--peers", *peers]
+    member += ["--key-file", str(make_key(tmp_path))]
     if has_daemons:
         lab.form()
     with ExitStack() as stack:

@@ -11,7 +11,7 @@ import unisono
 
 
 async def main(members: int, additions: int, data_dir: str) -> None:
-    async with unisono.embedded("daemon:", data_dir=data_dir) as cluster:
+    async with unisono.embedded("daemon:", data_dir=data_dir, insecure=True) as cluster:
         await cluster.ready()
         counter = await cluster.open("counter", unisono.Counter)
         await asyncio.gather(*(counter.add(1) for _ in range(additions)))

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.rigs.namespaces.ring import BIN, MakeLab, RingLab
+from tests.rigs.namespaces.secure import install_key
 from tests.rigs.processes.programs import Process, running
 from tests.sam.trees import wait_until
 
@@ -63,6 +64,8 @@ def spawn(lab: RingLab, n: int, *argv: str) -> AbstractContextManager[Process]:
 @pytest.mark.parametrize("kinds", ["ccc", pytest.param("uuu", marks=pytest.mark.slow)])
 def test_enabling_the_service_gives_the_cluster_one_store(make_lab: MakeLab, kinds: str) -> None:
     lab = make_lab(kinds, totem={"token": 5_000})
+    for n in lab.nodes:
+        install_key(lab, n)
     lab.form()
     with ExitStack() as stack:
         stack.enter_context(run_service(lab, 1))

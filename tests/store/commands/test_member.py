@@ -64,7 +64,9 @@ def test_command_line_overrides_the_environment() -> None:
     ("arguments", "environment"),
     [
         ("--daemon --peers a:1", {}),
-        ("--daemon --allow-user root", {}),
+        ("--daemon --insecure --allow-user root", {}),
+        ("--daemon --insecure --key-file key", {}),
+        ("--insecure", {}),
         ("--instance here", {}),
         ("--peers a:1 b:1 --data-dir d", {}),
         ("--peers a:1 b:1", {"UNISONO_KEY": KEY}),

@@ -171,7 +171,7 @@ def test_objects_and_locks_also_work_through_a_daemon(tmp_path: Path) -> None:
     try:
         daemon.start()
         await_members([daemon])
-        with blocking.embedded(daemon.directory, data_dir=tmp_path / "data") as node:
+        with blocking.embedded(daemon.directory, data_dir=tmp_path / "data", insecure=True) as node:
             carts = node.open("carts", Dict)
             carts.set("ann", 1)
             with node.lock("report") as lock:

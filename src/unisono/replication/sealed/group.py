@@ -261,13 +261,44 @@ class SealedGroup:
 class MembersGroup(SealedGroup):
     """Keeps a daemon's other users out of the log of the store's members on its ring."""
 
-    def __init__(self, host: Host, name: str | bytes) -> None:
-        super().__init__(host, name, MEMBERS_PURPOSE + os.fsencode(name), hello=SEALED_HELLO)
+    def __init__(
+        self, host: Host, name: str | bytes, has_store: Callable[[], bool] = lambda: True
+    ) -> None:
+        """Prepare the group. Replicas without a key stop once they hear that it is sealed.
+
+        They hear that only if `has_store` returns True. Otherwise, a member that replaces a lost
+        one would stop a whole store that runs without a key.
+        """
+        super().__init__(host, name, MEMBERS_PURPOSE + os.fsencode(name))
+        self._has_store = has_store
         self._reported: frozenset[Process] = frozenset()
+
+    def _create_protocol(self) -> SealedMembers:
+        self._hello = SEALED_HELLO if self._has_store() else b""
+        return super()._create_protocol()
+
+    def announce(self) -> None:
+        """Stop the replicas without a key, now that this one has joined a store."""
+        self._members.set_hello(SEALED_HELLO)
+        self._changed.set()
+
+    def explain_strangers(self) -> str:
+        """Return what to do about the processes that lack this member's key, or ""."""
+        if not self._reported or not (strangers := self._reported & self._members.unauthenticated):
+            return ""
+        if strangers & self._members.hellos.keys():
+            return (
+                "other members have a different key, as after a rotation of the authkey: copy the "
+                "key file of a member that has the store"
+            )
+        return (
+            "other members run without a key: finish their upgrade with `unisono admin "
+            "raise-level`, or pass --insecure until this member has joined them"
+        )
 
     def _on_excluded(self, processes: frozenset[Process]) -> None:
         if new := processes - self._reported:
-            LOG.warning("%s; all members need the same --key-file", describe_exclusion(new))
+            LOG.warning("%s; all members need the same key", describe_exclusion(new))
         self._reported = processes
 
 

@@ -139,6 +139,13 @@ class SealedMembers:
         if self.unauthenticated:  # a member may have been excluded for want of its key
             self._is_nonce_sent = False
 
+    def set_hello(self, hello: bytes) -> None:
+        """Change the hello, and send it to any members that have not authenticated."""
+        if hello != self._hello:
+            self._hello = hello
+            if self.unauthenticated:
+                self._is_nonce_sent = False
+
     def prepare_view(self, members: Collection[Process]) -> None:
         """Prepare a new nonce if the upcoming view has new members. Call this before `view`."""
         if not self._group.all_members.issuperset(members):

@@ -58,6 +58,7 @@ def embedded(
     size: int | None = None,
     key_file: str | os.PathLike[str] | None = None,
     key: bytes | str | None = None,
+    insecure: bool = False,
     data_dir: str | os.PathLike[str] | None = None,
     voters: int | None = None,
     serve: Iterable[str] = (),
@@ -81,7 +82,7 @@ def embedded(
     Args:
         name: The cluster name, which must be the same on all members. With a `daemon:` URL or the
             path of an instance directory, the member uses that daemon's ring instead of its own,
-            and a key is optional. A process can run one such member for each namespace.
+            and with `data_dir` it needs a key. A process can run one for each namespace.
         listen: This member's address, as `"HOST:PORT"`. It may be omitted if exactly one of `peers`
             is an address of this host. With no address at all, the member is a cluster of its own
             and does not use the network.
@@ -92,11 +93,13 @@ def embedded(
             `listen` is the only peer. The members' lists may differ during a rolling update.
         size: The number of members, if they have no stable addresses or names. `peers` then only
             needs to name some members, or a DNS name that resolves to them.
-        key_file: The file that holds the cluster's shared key. It is created if it does not exist;
-            copy it to the other hosts, because members with a different key are rejected. Required
-            if the cluster has more than one member.
+        key_file: The file that holds the cluster's shared key. Required if the cluster has more
+            than one member, and created if it does not exist, except on a daemon's ring. Copy it to
+            the other hosts, because members with a different key are rejected.
         key: The key itself, in place of `key_file`: 64 hexadecimal digits, or 128 to 4096 bytes.
             If neither is given, the environment variable `UNISONO_KEY` is used.
+        insecure: Whether to run on a daemon's ring without a key. Every user that any of the
+            daemons admits can then read and change all objects and locks.
         data_dir: The directory in which this process stores all replicated objects and locks. It
             is created if necessary. Without one, only process groups and `replicate` are available,
             and the first use of an object or a lock raises UsageError.
@@ -135,6 +138,7 @@ def embedded(
         size=size,
         key_file=key_file,
         key=key,
+        insecure=insecure,
         data_dir=data_dir,
         voters=voters,
         serve=serve,

@@ -45,6 +45,8 @@ class Server:
         size: int | None = None,
         key_file: str | os.PathLike[str] | None = None,
         key: bytes | str | None = None,
+        insecure: bool = False,
+        standby_key_file: Path | None = None,
         data_dir: str | os.PathLike[str] | None = None,
         voters: int | None = None,
         namespace: str = DEFAULT_NAMESPACE,
@@ -53,11 +55,23 @@ class Server:
         timeout: float | None = TIMEOUT_SECONDS,
         read_blackbox: Callable[[bool], bytes] | None = None,
     ) -> None:
-        """Validate the arguments, which `embedded` and `Member` describe. Raises UsageError."""
+        """Validate the arguments, which `embedded`, `Member` and `Keyring` describe.
+
+        Raises:
+            UsageError: If an argument is invalid, or a required one is missing.
+        """
         options = parse_member_options(data_dir, namespace, voters)
         secret, seconds = choose_key(key, key_file), timeout or TIMEOUT_SECONDS
         keyring = Keyring(secret if key_file is None else Path(key_file).absolute())
-        if isinstance(name, str) and not name.startswith((DAEMON, "/")):
+        has_own_ring = isinstance(name, str) and not name.startswith((DAEMON, "/"))
+        if not isinstance(insecure, bool):  # the text "false" is true
+            raise UsageError(f"insecure must be True or False, got {insecure!r}")
+        if insecure and (has_own_ring or keyring.source):
+            raise UsageError("insecure applies only to a member on a daemon's ring without a key")
+        keyring.is_overdue = not (has_own_ring or keyring.source or insecure)
+        keyring.standby_file = standby_key_file
+        if has_own_ring:
+            assert isinstance(name, str)
             members = PeerTable.parse(peers, listen, advertise, size)
             if key_file is None and not secret and members.count > 1:
                 raise UsageError(

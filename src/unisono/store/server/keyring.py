@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 from msgspec import Struct, msgpack
 
 from unisono._base.crypto import derive
-from unisono._base.errors import ConfigError, StorageError
+from unisono._base.errors import ConfigError, StorageError, UsageError
 from unisono._os.linux.key_file import read_cluster_key, read_cluster_keys
 from unisono._os.ticks import until_tick
 from unisono.engine.wire.stream_protocol import Verb
@@ -27,12 +27,18 @@ from unisono.replication.storage.layout import OLD_KEYS_NAME
 from unisono.replication.storage.records import storage_errors
 
 LOG: Final = logging.getLogger("unisono")
+KEY_LEVEL: Final = 6
+"""The format level from which a store on a daemon's ring has a key, unless it is insecure."""
 POLL_SECONDS: Final = 1.0
 """The interval at which key files are read."""
 OWN_AUTHORITY: Final = b""
 """Stands for the key of an application's own certificates, which the member does not know."""
 Keys: TypeAlias = dict[str, bytes]
 """Keys by role: "active" first, and during a rotation "next" or "previous"."""
+
+
+class KeyRequired(UsageError):
+    """A member on a daemon's ring has no key, and its store must not run without one."""
 
 
 class KeyUser(NamedTuple):
@@ -73,6 +79,10 @@ class Keyring(GroupKeys):
         super().__init__()
         self.source = source
         """The configured key, or its file."""
+        self.is_overdue = False
+        """Whether a key is required and absent, which only a store below `KEY_LEVEL` may be."""
+        self.standby_file: Path | None = None
+        """The key that such a member will use from `KEY_LEVEL` on."""
         self.cluster = ""
         """The name of the cluster, on which fingerprints depend."""
         self.keys: Keys = {}
@@ -134,7 +144,7 @@ class Keyring(GroupKeys):
 
     async def report(self, name: str) -> bytes:
         """Return the encoded `KeyReport` of the member `name`."""
-        key = self.source
+        key = self.standby_file or self.source
         if isinstance(key, Path):  # a mounted secret changes while the member runs
             path, key = key, b""
             with suppress(ConfigError, OSError, RuntimeError):

@@ -18,7 +18,7 @@ from functools import partial
 from hashlib import blake2b
 from math import ceil, inf
 from pathlib import Path
-from typing import Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from msgspec import Struct
 
@@ -36,9 +36,10 @@ from unisono.replication.events import Synced
 from unisono.replication.host import Host
 from unisono.replication.interfaces import OrderedGroup, Store
 from unisono.replication.latency import LatencyMeter
-from unisono.replication.levels import LEVELS
+from unisono.replication.levels import LEVELS, NO_LEVEL
 from unisono.replication.protocol.client import CommitCallback
 from unisono.replication.protocol.log import LogEntry, ViewRecord
+from unisono.replication.protocol.pair import BOTH_WROTE
 from unisono.replication.protocol.settings import ReplicaSettings, Space
 from unisono.replication.protocol.storage import Volume
 from unisono.replication.status import StoreStatus, StoreWait, list_waits
@@ -49,7 +50,13 @@ from unisono.store.server.audit import Audit
 from unisono.store.server.client_expiry import ClientExpiry
 from unisono.store.server.clients import Principal
 from unisono.store.server.key_expiry import KeyExpiry
-from unisono.store.server.keyring import Keyring, check_restored_keys, digest_key
+from unisono.store.server.keyring import (
+    KEY_LEVEL,
+    KeyRequired,
+    Keyring,
+    check_restored_keys,
+    digest_key,
+)
 from unisono.store.server.lease_expiry import LeaseExpiry, Renewals
 from unisono.store.server.watches import Changes, IdleConsumers, Watches
 from unisono.store.state import effects, heap
@@ -57,6 +64,13 @@ from unisono.store.state.catalog import Catalog, CatalogReceiver, describe_short
 from unisono.store.state.lease_records import Outcome
 from unisono.store.state.operations import AddKey, Capacity, encode_operation
 
+if TYPE_CHECKING:
+    from unisono.replication.sealed.group import MembersGroup
+
+NO_KEY_WARNING: Final = (
+    "the store has no key, so every user of the daemon can read and change it: finish the upgrade "
+    "with `unisono admin raise-level`"
+)
 STALL_WARNING_SECONDS: Final = 5.0
 """How long a member waits for a view before it logs the reason."""
 LEASE_SECONDS: Final = 10.0
@@ -184,6 +198,7 @@ class Member:
         self._last_warning = ""
         self._is_freeing = False
         self._unlogged_keys: set[str] = set()
+        self._sealed_group: MembersGroup | None = None
         self.audit = Audit(self.driver, self.catalog)
         self.expiry = LeaseExpiry(self.driver, self.catalog, self.lease_seconds * _SESSION_SHARE)
         self.renewals = Renewals(self.driver, self.catalog.leases)
@@ -208,7 +223,7 @@ class Member:
             store=store,
             watch=self._on_event,
         )
-        driver.on_status = self._on_status
+        driver.on_status, driver.on_loaded = self._on_status, self._check_key
         self.keyring.on_change.append(lambda: self.log_keys(self.keyring.keys.values()))
         driver.survey.report = partial(self.keyring.report, name)
         return driver
@@ -240,7 +255,11 @@ class Member:
             return self.host.group(self.log_name)
         from unisono.replication.sealed.group import MembersGroup  # it loads cryptography
 
-        return MembersGroup(self.host, self.log_name)
+        def has_store() -> bool:  # a sole voter founds one without waiting for anything
+            return self.driver.core.state.level != NO_LEVEL or self.settings.voters == 1
+
+        self._sealed_group = MembersGroup(self.host, self.log_name, has_store)
+        return self._sealed_group
 
     async def _run(
         self, started: asyncio.Future[None], listening: AbstractAsyncContextManager[None]
@@ -277,6 +296,17 @@ class Member:
         self._task = None
 
     # -- keys --------------------------------------------------------------------------------------
+
+    def _check_key(self) -> None:
+        """Let a member run without a key only in a store that has never had one."""
+        if not self.keyring.is_overdue:
+            return
+        if self.catalog.revocations.keys or not NO_LEVEL < self.driver.core.state.level < KEY_LEVEL:
+            raise KeyRequired(
+                "a member on a daemon's ring needs a key, or every user of the daemon could read "
+                "and change its data: pass all members the same `key_file`, or `insecure=True`"
+            )
+        LOG.warning("In %s, %s", self.settings.data_dir, NO_KEY_WARNING)
 
     async def accept_keys(self, keys: Collection[bytes]) -> None:
         """Call this before admitting the credentials of `keys`. Raises StorageError."""
@@ -453,6 +483,8 @@ class Member:
                 "the data directory of one node and start the other members with empty ones, or "
                 "pass --size 1 if no other node has a store"
             )
+        if reason and self._sealed_group and (advice := self._sealed_group.explain_strangers()):
+            return f"{reason}; {advice}"
         return reason
 
     def complete_status(self, status: StoreStatus) -> StoreStatus:
@@ -462,12 +494,17 @@ class Member:
             waits = (StoreWait("majority", self.explain_unavailability()),)
         waits += tuple(filter(None, [self.expiry.describe_delay()]))
         status = self.capacity.complete_status(status)
-        return replace(status, clients=self.count_clients(), waits=waits)
+        warning = status.warning
+        if self.keyring.is_overdue and warning != BOTH_WROTE:  # doctor recognises that one
+            warning = "; ".join(filter(None, (NO_KEY_WARNING, warning)))
+        return replace(status, clients=self.count_clients(), waits=waits, warning=warning)
 
     def _on_event(self, event: object) -> None:
         self._update_gateways()
         if isinstance(event, Synced):
             self._searches_until = -inf
+            if self._sealed_group is not None:
+                self._sealed_group.announce()
             configuration = self.driver.core.state.executor.configuration
             if configuration and configuration.authority:  # holders must outlast its decision
                 needed = float(ceil(PAIR_DECISION_SECONDS / _HOLDER_SHARE))

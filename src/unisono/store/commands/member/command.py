@@ -67,6 +67,18 @@ def parser() -> CommandParser:
         help="instead of running a member, let USER connect to the daemon until that restarts; "
         "this needs root, and does nothing without --daemon",
     )
+    daemon.add_argument(
+        "--derive-key",
+        action="store_true",
+        help="with --admit: also give USER the default key, unless another one is configured",
+    )
+    daemon.add_argument(
+        "--insecure",
+        action="store_true",
+        default=None,
+        help="run without a key, so that every user of any node's daemon can read and change the "
+        "data",
+    )
     _add_data(parser.add_argument_group("data"))
     _add_clients(parser.add_argument_group("clients"))
     parser.add_argument(
@@ -100,7 +112,8 @@ def _add_cluster(group: argparse._ArgumentGroup) -> None:
         "--key-file",
         type=Path,
         metavar="FILE",
-        help="the cluster's key; created if missing, except with --daemon",
+        help="the cluster's key; created if missing, except with --daemon (default with --daemon: "
+        "unisono-member.key beside corosync.conf, derived from the authkey if missing)",
     )
     group.add_argument(
         "--failover-timeout",
@@ -186,19 +199,22 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> argparse.
                 remedy = f": set --peers, or {DAEMON_VARIABLE}=false" if is_automatic else ""
                 option = f"--{name.replace('_', '-')}"
                 command_parser.error(f"{option} cannot be used with --daemon{remedy}")
-        if (options.allow_user or options.allow_group) and not has_key:
+        if options.insecure and (has_key or options.allow_user or options.allow_group):
             command_parser.error(
-                "an access list needs --key-file with --daemon: without a key, any user of the "
-                "daemon can run a replica"
+                "--insecure cannot be used with a key or an access list: it lets any user of the "
+                "daemon run a replica"
             )
-    elif options.instance:
-        command_parser.error("--instance needs --daemon")
+    elif options.instance or options.insecure:
+        command_parser.error(f"--{'instance' if options.instance else 'insecure'} needs --daemon")
     elif (options.name or "").startswith(("daemon:", "/")):
         command_parser.error(f"--name {options.name} looks like a daemon's URL: use --daemon")
     elif (options.size or len(options.peers)) > 1 and not has_key:
         command_parser.error("a cluster with several members needs --key-file or UNISONO_KEY")
     if any(map(is_tcp, options.serve or ())) and not has_key:
         command_parser.error("--serve HOST:PORT needs --key-file or UNISONO_KEY")
+    if options.derive_key and not options.admit:
+        command_parser.error("--derive-key needs --admit")
+    options.has_default_key = bool(options.daemon and not (has_key or options.insecure))
     if options.probe in (options.serve or ()):
         command_parser.error("--probe and --serve need different addresses")
     if (options.size or len(options.peers)) > 1 and not options.data_dir:
@@ -225,31 +241,42 @@ def _read_variable(
     return [f"{option}={value}" for value in values]
 
 
-def _admit(user: str, instance: Path | None) -> int:
+def _admit(user: str, instance: Path | None, *, derives_key: bool) -> int:
     """Grant access through CMAP, so that no file has to be edited and no daemon reloaded."""
     from unisono.engine.client.cmap_client import TYPE_NAMES, CmapClient, Value
     from unisono.engine.client.instance import find_instance
     from unisono.engine.wire.stream_protocol import MEMBER_GRANT_PREFIX
+    from unisono.store.commands.member.default_key import ensure_key
 
     try:
-        uid = pwd.getpwnam(user).pw_uid
+        account = pwd.getpwnam(user)
     except KeyError:
         parser().error(f"--admit: unknown user {user!r}")
-    directory = find_instance(instance)
+    directory, status = find_instance(instance), 0
+    try:
+        if derives_key:
+            ensure_key(directory, account)
+    except UnisonoError as error:  # a store that is being upgraded runs without it
+        status = report_error("member", f"cannot derive a key: {error}", as_json=False)
     try:
         with CmapClient(directory) as cmap:
             for prefix in MEMBER_GRANT_PREFIX, "uidgid.uid.":
-                cmap.set(f"{prefix}{uid}", Value(TYPE_NAMES["u8"], b"\1"))
+                cmap.set(f"{prefix}{account.pw_uid}", Value(TYPE_NAMES["u8"], b"\1"))
     except UnisonoError as error:
         return report_error("member", f"cannot let the daemon admit {user}: {error}", as_json=False)
-    return 0
+    return status
 
 
 def run(arguments: Sequence[str]) -> int:
     """Run the member until it is stopped, and return the exit status."""
     options = parse(arguments, os.environ)
     if options.admit:
-        return _admit(options.admit, options.instance) if options.daemon else 0
+        derives_key = options.derive_key and options.has_default_key
+        return (
+            _admit(options.admit, options.instance, derives_key=derives_key)
+            if options.daemon
+            else 0
+        )
     signals = StopSignals()
     gc.disable()
     from unisono.store.commands.member.service import (

@@ -21,7 +21,14 @@ from typing import Final, Generic, TypeVar
 from urllib.parse import quote
 
 from unisono._base.config.log_settings import LoggingSettings
-from unisono._base.errors import ClusterError, CsError, StorageError, UnisonoError, UsageError
+from unisono._base.errors import (
+    ClusterError,
+    ConfigError,
+    CsError,
+    StorageError,
+    UnisonoError,
+    UsageError,
+)
 from unisono._base.log_events import STOPPED_BY_SIGNAL, Level
 from unisono._daemon.daemon import Daemon, RunningDaemon
 from unisono._daemon.http_server import PLAIN_TEXT, HttpError, Request, Response
@@ -30,11 +37,12 @@ from unisono._daemon.logs import DaemonLog
 from unisono._daemon.scrape import MISSING_DEPENDENCY, PATH
 from unisono._os.command import EXIT_FAILED, EXIT_REFUSED, EXIT_USAGE, printable
 from unisono._os.linux.endpoint_server import check_instance_directory, make_instance_directory
+from unisono._os.linux.key_file import MissingKeyFile
 from unisono._os.linux.listen_socket import UNIX, Listener
 from unisono.blackbox.file_blackbox import FileBlackbox
 from unisono.engine.client.aio.retry import retry
 from unisono.engine.client.instance import find_instance
-from unisono.replication.driver import LOG
+from unisono.replication.driver import LOG, KeyMissing
 from unisono.replication.interfaces import FilesLost
 from unisono.replication.storage.records import is_io_error
 from unisono.store.client.member_options import DEFAULT_NAMESPACE
@@ -46,11 +54,13 @@ from unisono.store.client.url import (
     private_socket,
 )
 from unisono.store.commands.member.checks import blame, check_address, check_data_dir, name_options
+from unisono.store.commands.member.default_key import ensure_key, locate_key, may_lack_key
 from unisono.store.commands.member.stop_signals import StopSignals
 from unisono.store.embedded.server import Server
 from unisono.store.metrics import measure_status, measure_store
 from unisono.store.server.clients import ServeOptions
 from unisono.store.server.gateway.local import UnixAccounts
+from unisono.store.server.keyring import KEY_LEVEL, KeyRequired
 from unisono.store.server.member import Member
 from unisono.store.server.queries.monitoring import measure_replica, summarize_member
 from unisono.store.wire.addresses import is_tcp
@@ -62,6 +72,8 @@ DAEMON_SECONDS_MAX: Final = 60.0
 DAEMON_RETRY_SECONDS_MAX: Final = 2.0
 _DAEMON_NOT_READY: Final = (CsError.LIBRARY, CsError.TIMEOUT, CsError.TRY_AGAIN, CsError.BUSY)
 NODE_LIST_POLL_SECONDS: Final = 2.0
+KEY_SWITCH_SECONDS: Final = 1.0
+"""Time for all members to see the level that needs a key, and again for all of them to leave."""
 COMMIT_SECONDS_MAX: Final = 0.8
 """Shorter than the default timeout of a Kubernetes probe, so that the reason gets through."""
 COMMIT_INTERVAL_SECONDS_MIN: Final = 0.05
@@ -117,6 +129,13 @@ class _Service:
         self._blackbox = blackbox
         self._running = running
         self._data_dir = choose_data_dir(options)
+        self._instance = find_instance(options.instance)
+        has_access_list = options.allow_user or options.allow_group
+        self._defers_key = (
+            options.has_default_key and not has_access_list and may_lack_key(self._data_dir)
+        )
+        """Whether to join without the default key, beside members of a store that has none."""
+        self._key_problem = "it is missing"
         self._server = self._create_server()
         with blame("--allow-user or --allow-group"):
             UnixAccounts(options.allow_user or (), options.allow_group or ())
@@ -131,7 +150,7 @@ class _Service:
         self._waits: set[str] = set()
 
     async def run(self, signals: StopSignals) -> None:
-        loop, task = asyncio.get_running_loop(), asyncio.create_task(self._serve())
+        loop, task = asyncio.get_running_loop(), asyncio.create_task(self._serve_with_key())
 
         def stop() -> None:
             self._running.readiness.stopping(STOPPED_BY_SIGNAL)
@@ -167,6 +186,14 @@ class _Service:
             self._report_started()  # or a daemon that is disabled would hold up the host's boot
             return True
 
+        async def start() -> Server:
+            if self._options.has_default_key:
+                try:
+                    await asyncio.to_thread(ensure_key, self._instance)
+                except ConfigError as error:  # it matters only if the key is needed
+                    self._key_problem = str(error)
+            return await stack.enter_async_context(self._server)
+
         async def explain() -> None:
             while True:
                 await asyncio.sleep(WAIT_REPORT_SECONDS)
@@ -175,7 +202,6 @@ class _Service:
         with ExitStack() as waiting:
             waiting.callback(asyncio.create_task(explain()).cancel)
             deadline = asyncio.get_running_loop().time() + self._options.timeout
-            start = partial(stack.enter_async_context, self._server)
             return await retry(start, should_retry, deadline, delay_max=DAEMON_RETRY_SECONDS_MAX)
 
     def _report_wait(self, reason: str) -> None:
@@ -203,8 +229,13 @@ class _Service:
         if options.daemon:
             # `_start` repeats an attempt that times out, which keeps later queries bounded.
             seconds = min(options.timeout, DAEMON_SECONDS_MAX)
-            url = find_instance(options.instance) or DAEMON
-            return create(url, voters=options.size, timeout=seconds)
+            url = self._instance or DAEMON
+            create = partial(create, url, voters=options.size, timeout=seconds)
+            if self._defers_key:
+                return create(standby_key_file=locate_key(self._instance))
+            if options.has_default_key:
+                return create(key_file=locate_key(self._instance))
+            return create(insecure=bool(options.insecure))
         return create(
             options.name,
             listen=options.listen,
@@ -214,6 +245,28 @@ class _Service:
             failover_timeout=options.failover_timeout,
             timeout=options.timeout,
         )
+
+    async def _serve_with_key(self) -> None:
+        """Serve, and start again with the default key once the store or its members need it."""
+        if self._defers_key:
+            with suppress(KeyRequired, KeyMissing):
+                await self._serve()
+            self._defers_key = False
+            if self._has_started:
+                LOG.info("Rejoining the other members with the key %s", locate_key(self._instance))
+                # A member that is still without its key would revoke its clients' locks.
+                await asyncio.sleep(KEY_SWITCH_SECONDS)
+            self._server = self._create_server()
+        try:
+            await self._serve()
+        except MissingKeyFile:
+            if not self._options.has_default_key:
+                raise
+            raise ConfigError(
+                f"a member on a daemon needs a key, and {locate_key(self._instance)} cannot be "
+                f"derived from the authkey ({self._key_problem}). Pass all members the same "
+                "--key-file, or --insecure to share the data with every user of the daemons"
+            ) from None
 
     async def _serve(self) -> None:
         options = self._options
@@ -235,18 +288,22 @@ class _Service:
             url = probe.display_address if probe else ""
             call = _replace_wildcard(self._python_call, member.settings.name)
             announce(self._addresses, call, self._data_dir, url, as_json=options.json)
+            takes_key = False
             try:
                 await self._work(member, probe)
             except* UnisonoError as errors:
                 # The tasks wrap the replica's error, whose type decides the exit status.
                 cause = member.error
                 failure = cause if isinstance(cause, StorageError) else errors.exceptions[0]
+                takes_key = self._defers_key and isinstance(cause, KeyMissing)
             else:
-                return
+                takes_key = True
             finally:
-                self._is_stopping = True
-                self._running.readiness.stopping("")
-            raise failure
+                if not takes_key:
+                    self._is_stopping = True
+                    self._running.readiness.stopping("")
+            if not takes_key:
+                raise failure
 
     @asynccontextmanager
     async def _keep_blackbox(self) -> AsyncGenerator[None, None]:
@@ -263,6 +320,7 @@ class _Service:
         await asyncio.to_thread(self._blackbox.discard)
 
     async def _work(self, member: Member, probe: Listener | None) -> None:
+        """Run until cancelled, or until the store's level needs the key that was deferred."""
         options = self._options
         health = Health(
             member, has_own_ring=not options.daemon, names_queues=bool(options.probe_queue_names)
@@ -274,7 +332,11 @@ class _Service:
             stack.callback(tasks.create_task(self._supervise(member, health)).cancel)
             if member.settings.follows_node_list and member.settings.voters == 1:
                 stack.callback(tasks.create_task(_stop_when_no_longer_alone(member)).cancel)
-            await asyncio.Event().wait()
+            if not self._defers_key:
+                await asyncio.Event().wait()
+            while member.catalog.level < KEY_LEVEL:
+                await asyncio.sleep(STATUS_POLL_SECONDS)
+            await asyncio.sleep(KEY_SWITCH_SECONDS)
 
     async def _supervise(self, member: Member, health: Health) -> None:
         """Keep the service manager informed, and raise if the replica fails."""

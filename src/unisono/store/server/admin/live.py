@@ -43,7 +43,7 @@ from unisono.store import limits
 from unisono.store.server.admin.json_values import to_json
 from unisono.store.server.admin.overview import MemoryQuota
 from unisono.store.server.client_expiry import ClientExpiry
-from unisono.store.server.keyring import KeyReport, Keyring
+from unisono.store.server.keyring import KEY_LEVEL, KeyReport, Keyring
 from unisono.store.state.catalog import Catalog, ObjectPage
 from unisono.store.state.expiries import EXPIRIES_LEVEL
 from unisono.store.state.lease_records import LeaseRecord
@@ -111,7 +111,7 @@ class StoreAdmin(LogAdmin):
     async def raise_level(self, *, timeout: float | None = TIMEOUT_SECONDS) -> StoreStatus:
         """Complete an upgrade: use the highest format level of this release."""
         async with time_limit(self._driver, timeout, "raise the format level"):
-            await _raise_level(self._driver, self._catalog)
+            await _raise_level(self._driver, self._catalog, self._keyring)
         return await self.status()
 
     async def objects(
@@ -201,13 +201,14 @@ class StoreAdmin(LogAdmin):
         return self._catalog
 
 
-async def _raise_level(driver: ReplicaDriver, catalog: Catalog) -> None:
+async def _raise_level(driver: ReplicaDriver, catalog: Catalog, keyring: Keyring) -> None:
     """Raise the log to the highest level that this member supports, and wait for the commit.
 
     The protocol checks the members again, but only this function checks the connected clients.
 
     Raises:
-        UsageError: If a voter is absent, or a member or a connected client lacks that level.
+        UsageError: If a voter is absent, a member or a connected client lacks that level, or the
+            members lack the common key that it requires.
     """
     level = driver.core.settings.levels.high
     while True:
@@ -216,7 +217,10 @@ async def _raise_level(driver: ReplicaDriver, catalog: Catalog) -> None:
         if status.level >= level:
             return
         if status.is_available and driver.core.reconfiguration is None:
-            if obstacles := _list_obstacles(level, status, catalog.leases.sessions.values()):
+            obstacles = _list_obstacles(level, status, catalog.leases.sessions.values())
+            if keyring.is_overdue and level >= KEY_LEVEL and not obstacles:
+                obstacles += (await _take_census(driver, keyring)).explain_lack_of_key()
+            if obstacles:
                 raise UsageError(
                     f"cannot raise the format level from {status.level} to {level}: "
                     f"{'; '.join(obstacles)}"
@@ -367,6 +371,18 @@ class KeyCensus(Struct, frozen=True):
         found = {f"{user.name} at {user.host}" for user in users if user.key == key and user.host}
         settled = {user.name for user in users if user.key != key or user.host}
         return sorted(found | {f"{x.name} (not connected)" for x in users if x.name not in settled})
+
+    def explain_lack_of_key(self) -> Iterator[str]:
+        """Yield why members without a key would not find each other with their configured ones."""
+        if self.absent:
+            yield f"{', '.join(self.absent)} did not report a key, so try again"
+        elif names := [each.name for each in self.members if not each.configured]:
+            yield (
+                f"that level needs a key, and {', '.join(names)} found none: stop all members, "
+                "and start them with the same key file"
+            )
+        elif len({each.configured for each in self.members}) > 1:
+            yield "the members have derived different keys: copy one unisono-member.key to all"
 
     def explain_removal(self, key: str) -> Iterator[str]:
         """Yield each way in which the removal of `key` would shut out a client or a member."""

@@ -48,8 +48,13 @@ async def serve_owner(member: Member) -> AsyncGenerator[None, None]:
     async with AsyncExitStack() as stack:
         gateway = stack.enter_context(closing(Gateway(member, is_public=False)))
         gateway.connections_max = OWNER_CONNECTIONS_MAX
+        binding = asyncio.ensure_future(asyncio.to_thread(bind))
         try:
-            door, bound = await asyncio.to_thread(bind)
+            door, bound = await asyncio.shield(binding)
+        except asyncio.CancelledError:  # as when the others shut a new member out
+            with suppress(UnisonoError, OSError):
+                await _remove_socket((await binding)[1])
+            raise
         except (UnisonoError, OSError) as error:
             LOG.warning("Cannot listen for commands in %s: %s", member.settings.data_dir, error)
         else:
