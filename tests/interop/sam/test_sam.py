@@ -18,6 +18,7 @@ from tests.rigs.namespaces.conf import CONF_PATH
 from tests.rigs.namespaces.cpg_client import build
 from tests.rigs.namespaces.ring import MakeLab, RingLab
 from tests.sam.trees import Tree, wait_until
+from unisono.cli.demo.local_cluster import make_key
 
 pytestmark = pytest.mark.skipif(
     not Path("/usr/include/corosync/sam.h").exists(), reason="not installed: libsam-dev"
