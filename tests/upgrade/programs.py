@@ -5,6 +5,7 @@ The programs are forks of the caller, so they inherit its patches.
 
 import json
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
@@ -33,6 +34,8 @@ FENCING: Final = """
 fence_virtd {{ listener = "tcp"; backend = "qmp"; }}
 listeners {{ tcp {{ key_file = "{key}"; address = "127.0.0.1"; port = "{port}"; }} }}
 backends {{ qmp {{ path = "{directory}/machines"; }} }}
+"""
+CLUSTER_MODE: Final = """
 cluster {{ pacemaker = "no"; key_file = "{key}.hosts"; instance = "{directory}"; }}
 """
 
@@ -75,7 +78,9 @@ class Node:
         )
 
     @contextmanager
-    def _daemon(self, name: str, ready: str, *arguments: object) -> Iterator[Process]:
+    def _daemon(
+        self, name: str, ready: str, *arguments: object, status: int = 0
+    ) -> Iterator[Process]:
         log = self.directory / f"{name}.log"
         log.write_bytes(b"")
         with running(*arguments, "--instance", self.directory, fork=True, log=log) as process:
@@ -85,13 +90,13 @@ class Node:
             finally:
                 process.terminate()
                 process.wait(SECONDS_MAX)
-            assert process.returncode == 0, log.read_text()
+            assert process.returncode == status, log.read_text()
 
-    def unisonod(self) -> AbstractContextManager[Process]:
+    def unisonod(self, status: int = 0) -> AbstractContextManager[Process]:
         file = self.directory / "corosync.conf"
         file.write_text(configuration(1, self._network, self.key))
         arguments = *UNISONOD, "-f", "-c", file, "--node-id", 1
-        return self._daemon("unisonod", "ready to provide service", *arguments)
+        return self._daemon("unisonod", "ready to provide service", *arguments, status=status)
 
     def aisd(self) -> AbstractContextManager[Process]:
         text = AIS.format(key=self.key, directory=self.directory)
@@ -100,16 +105,25 @@ class Node:
         return self._daemon("aisd", "Serving client requests", *arguments)
 
     @contextmanager
-    def fenced(self) -> Iterator[Process]:
-        """Run unisono-fenced in cluster mode, for the QEMU monitors in `machines`."""
+    def fenced(self, *, is_cluster: bool = True) -> Iterator[Process]:
+        """Run unisono-fenced for the QEMU monitors in `machines`."""
         (self.directory / "machines").mkdir(exist_ok=True)
         write_private(Path(f"{self.key}.hosts"), KEY[::-1])
         with ExitStack() as stack:
             self._fencing_port = port = reserve_port(stack)
-            text = FENCING.format(key=self.key, directory=self.directory, port=port)
+            text = (FENCING + CLUSTER_MODE * is_cluster).format(
+                key=self.key, directory=self.directory, port=port
+            )
             file = write_private(self.directory / "fence_virt.conf", text.encode())
             arguments = "-m", "unisono.fencing.daemon", "-F", "-f", file
             yield stack.enter_context(self._daemon("fenced", "Serving", *arguments))
+
+    def ask_agent(
+        self, action: str, machine: str, seconds: int = SECONDS_MAX // 2
+    ) -> "subprocess.CompletedProcess[bytes]":
+        agent = Path(sys.executable).with_name("unisono-fence-virt")
+        options = f"-T 127.0.0.1 -p {self._fencing_port} -t {seconds} -o {action} -n {machine}"
+        return subprocess.run([agent, "-k", self.key, *options.split()], capture_output=True)
 
     def fence(
         self, action: str, machine: str, seconds: int = SECONDS_MAX // 2

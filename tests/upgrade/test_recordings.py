@@ -3,28 +3,40 @@
 `recordings` describes what each archive in `golden` contains. The programs run on a copy.
 """
 
+import asyncio
+import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
-from tests.support.golden import ADVICE
+from tests.rigs.processes.members import command
+from tests.rigs.processes.programs import wait_until
+from tests.support.golden import ADVICE, read_manifests
 from tests.upgrade import captures
 from tests.upgrade.programs import SECONDS_MAX, Node, query
-from tests.upgrade.recordings import GOLDEN, JOB_KEYS_LEVEL, VALUES, extract
+from tests.upgrade.recordings import (
+    GOLDEN,
+    JOB_KEYS_LEVEL,
+    OPERATIONS,
+    VALUES,
+    History,
+    extract,
+    replica_of,
+)
 from unisono import PermissionDenied, UsageError, ais, blocking
 from unisono.ais.wire import stream
 from unisono.engine.totem import wire
 from unisono.replication.levels import LEVELS
 from unisono.replication.storage.maintenance import read_log
 from unisono.replication.storage.records import FileId
+from unisono.store.server import lease_expiry
 
 PARTS = ("snapshot", "log")
-STORES = ("store", "store-upgraded")
-STATUS_OFF = 3
-Load = Callable[[str], Any]
+STATUS_OFF, AGENT_OFF = 3, 2
 
 
 @pytest.fixture
@@ -33,14 +45,36 @@ def node() -> Iterator[Node]:
         yield Node(Path(directory))
 
 
-@pytest.fixture(params=sorted(path.name for path in GOLDEN.iterdir()))
-def load(request: pytest.FixtureRequest, node: Node, monkeypatch: pytest.MonkeyPatch) -> Load:
-    """Provide a function that puts a recording on the node, and returns its facts.
+@pytest.fixture
+def facts(request: pytest.FixtureRequest, node: Node, monkeypatch: pytest.MonkeyPatch) -> Any:
+    """Put a recording on the node, and provide its facts.
 
     A replica does not trust a copy of its files, so they must seem to have kept their inodes.
     """
     monkeypatch.setattr(FileId, "matches", lambda *_: True)
-    return lambda name: extract(GOLDEN / request.param / f"{name}.tar.xz", node.directory)
+    return extract(GOLDEN / f"{request.param}.tar.xz", node.directory)
+
+
+def recorded(*patterns: str) -> pytest.MarkDecorator:
+    """Run a test on each release's recordings whose names match."""
+    paths = sorted(path for each in patterns for path in GOLDEN.glob(f"*/{each}.tar.xz"))
+    names = [f"{path.parent.name}/{path.name.partition('.')[0]}" for path in paths]
+    assert names, patterns
+    return pytest.mark.parametrize("facts", names, indirect=True)
+
+
+def is_stopped(request: pytest.FixtureRequest) -> bool:
+    """Return True after a clean stop, which moves the whole log into the snapshot."""
+    return "-stopped" in request.node.name
+
+
+@pytest.mark.parametrize("release", read_manifests())
+def test_every_directory_is_recorded_after_a_kill_and_after_a_stop(release: str) -> None:
+    names = {path.name.partition(".")[0] for path in (GOLDEN / release).iterdir()}
+    assert names >= {
+        *(name + end for name in ("store", "replica", "ais") for end in ("", "-stopped")),
+        *(name + end for name in ("fencing", "fencing-alone", "engine") for end in ("", "-killed")),
+    }
 
 
 def restore(node: Node, directory: Path, *options: str) -> None:
@@ -105,11 +139,13 @@ def check_writes_were_stored(node: Node) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", STORES)
-def test_member_continues_from_its_directory(node: Node, load: Load, name: str) -> None:
-    facts = load(name)
-    assert_snapshot_and_log(node.store)
-    assert query("blackbox", node.store)["entries"]
+@recorded("store*")
+def test_member_continues_from_its_directory(
+    node: Node, facts: Any, request: pytest.FixtureRequest
+) -> None:
+    if not is_stopped(request):
+        assert_snapshot_and_log(node.store)
+        assert query("blackbox", node.store)["entries"]
     with node.member() as member:
         status = query("admin", "status", node.store)
         assert all(status[key] == facts[key] for key in ("cluster", "member", "level")), status
@@ -125,17 +161,19 @@ def test_member_continues_from_its_directory(node: Node, load: Load, name: str) 
             with lock as acquisition:
                 assert acquisition.token > facts["token"]
         check_credentials(node)
-        if facts["level"] < LEVELS.high:
-            query("admin", "raise-level", "--yes", node.store)
-            assert query("admin", "status", node.store)["level"] == LEVELS.high
         assert member.stop()[0] == 0
+    if facts["level"] < LEVELS.high:
+        # The recorded client may lack the level, so its session must expire first: skip the wait.
+        with patch.object(lease_expiry, "CLOCK_RATE_RATIO_MAX", 0.001), node.member() as member:
+            wait_until(lambda: command("admin", "raise-level", "--yes", node.store).returncode == 0)
+            assert query("admin", "status", node.store)["level"] == LEVELS.high
+            assert member.stop()[0] == 0
     check_writes_were_stored(node)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", STORES)
-def test_member_continues_from_a_backup(node: Node, load: Load, name: str) -> None:
-    facts = load(name)
+@recorded("store", "store-upgraded")
+def test_member_continues_from_a_backup(node: Node, facts: Any) -> None:
     restore(node, node.store, "--forget-revocations")
     with node.member() as member:
         assert query("admin", "status", node.store)["level"] == facts["level"]
@@ -148,6 +186,29 @@ def test_member_continues_from_a_backup(node: Node, load: Load, name: str) -> No
         check_credentials(node)
         assert member.stop()[0] == 0
     check_writes_were_stored(node)
+
+
+def check_replica(node: Node) -> None:
+    async def commit(operation: bytes) -> list[bytes]:
+        async with replica_of(node, state := History()) as replica:
+            await replica.commit(operation)
+            return state.operations
+
+    assert asyncio.run(commit(b"new")) == [*OPERATIONS, b"new"]
+    assert asyncio.run(commit(b"next")) == [*OPERATIONS, b"new", b"next"]
+
+
+@pytest.mark.long
+@recorded("replica*")
+def test_replica_continues_from_its_directory(node: Node, facts: Any) -> None:
+    check_replica(node)
+
+
+@pytest.mark.long
+@recorded("replica-stopped")
+def test_replica_continues_from_a_backup(node: Node, facts: Any) -> None:
+    restore(node, node.directory / "replica")
+    check_replica(node)
 
 
 # -- The daemons -----------------------------------------------------------------------------------
@@ -168,10 +229,14 @@ def check_ais_objects(session: ais.blocking.Session, part: str) -> None:
 
 
 @pytest.mark.long
+@recorded("ais*")
 @pytest.mark.parametrize("source", ["directory", "backup"])
-def test_ais_daemon_continues(node: Node, load: Load, source: str) -> None:
-    facts, state = load("ais"), node.directory / "ais-state"
-    assert_snapshot_and_log(state)
+def test_ais_daemon_continues(
+    node: Node, facts: Any, source: str, request: pytest.FixtureRequest
+) -> None:
+    state = node.directory / "ais-state"
+    if not is_stopped(request):
+        assert_snapshot_and_log(state)
     if source == "backup":
         restore(node, state)
     with node.unisonod():
@@ -192,9 +257,9 @@ def test_ais_daemon_continues(node: Node, load: Load, source: str) -> None:
 
 
 @pytest.mark.long
-def test_fencing_daemon_keeps_an_open_migration(node: Node, load: Load) -> None:
+@recorded("fencing", "fencing-killed")
+def test_fencing_daemon_keeps_an_open_migration(node: Node, facts: Any) -> None:
     """Neither VM exists on the host, so only the recorded table can tell them apart."""
-    load("fencing")
     served = (node.directory / "served-requests").read_bytes()
     with node.unisonod():
         with node.fenced():
@@ -209,18 +274,29 @@ def test_fencing_daemon_keeps_an_open_migration(node: Node, load: Load) -> None:
 
 
 @pytest.mark.long
-def test_unisonod_continues_its_ring_sequence(node: Node, load: Load) -> None:
-    facts = load("engine")
+@recorded("fencing-alone*")
+def test_fencing_daemon_without_cluster_mode_keeps_its_last_runs(node: Node, facts: Any) -> None:
+    table = node.directory / "last-runs.json"  # it has the path of each VM's monitor
+    table.write_text(re.sub(r"/tmp/recording-\w+", str(node.directory), table.read_text()))
+    with node.fenced(is_cluster=False):
+        assert node.ask_agent("status", "fenced").returncode == AGENT_OFF
+        assert node.ask_agent("status", "migrated", seconds=1).returncode == 1, "false off"
+
+
+@pytest.mark.long
+@recorded("engine*")
+def test_unisonod_continues_its_ring_sequence(node: Node, facts: Any) -> None:
     with node.unisonod():
         status = query("status", "--seconds", "0", "--instance", node.directory)
     assert status["ring"]["seq"] > facts["seq"]
 
 
-def test_blackbox_dump_is_read(node: Node, load: Load) -> None:
+@recorded("engine*")
+def test_blackbox_dump_is_read(node: Node, facts: Any) -> None:
     """The wording of an event may change, so its text is not compared."""
-    recorded, dump = load("engine")["entries"], query("blackbox", node.directory / "dump")
-    assert recorded and not dump["damage"]
-    for before, entry in zip(recorded, dump["entries"], strict=True):
+    entries, dump = facts["entries"], query("blackbox", node.directory / "dump")
+    assert entries and not dump["damage"]
+    for before, entry in zip(entries, dump["entries"], strict=True):
         assert all(entry[key] == before[key] for key in ("when_ns", "priority", "line", "tag"))
 
 
@@ -239,20 +315,20 @@ RING_ENCODERS: dict[type, Callable[[Any], bytes]] = {
 }
 
 
-def test_ring_packets_are_decoded_and_encoded_as_before(node: Node, load: Load) -> None:
-    meanings = load("capture-ring")
-    assert {"Token", "Token-cargo", "Token-wide-cargo"} <= meanings.keys()
-    for name, meaning in meanings.items():
+@recorded("capture-ring")
+def test_ring_packets_are_decoded_and_encoded_as_before(node: Node, facts: Any) -> None:
+    assert {"Token", "Token-cargo", "Token-wide-cargo"} <= facts.keys()
+    for name, meaning in facts.items():
         data = (node.directory / name).read_bytes()
         message = wire.decode(data)
         assert captures.describe(message) == meaning, ADVICE
         assert RING_ENCODERS[type(message)](message) == data, ADVICE
 
 
-def test_ais_frames_are_decoded_and_encoded_as_before(node: Node, load: Load) -> None:
-    meanings = load("capture-ais")
-    assert meanings
-    for name, meaning in meanings.items():
+@recorded("capture-ais")
+def test_ais_frames_are_decoded_and_encoded_as_before(node: Node, facts: Any) -> None:
+    assert facts
+    for name, meaning in facts.items():
         data = (node.directory / name).read_bytes()
         assert captures.describe_ais(data) == meaning, ADVICE
         frame, body = captures.decode_ais(data)
