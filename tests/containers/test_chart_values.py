@@ -128,7 +128,7 @@ def test_values_that_an_older_release_lacks_have_the_same_defaults(tmp_path: Pat
 
 
 def test_installed_cluster_keeps_its_name(tmp_path: Path) -> None:
-    """A constant stands in for `lookup`: the StatefulSet of a dependency that 0.5.0 installed."""
+    """A constant stands in for `lookup`: the StatefulSet of a dependency without a suffix."""
     parent = write_parent(tmp_path, "unisono")
     annotations = {"meta.helm.sh/release-name": "shop", "unisono/replicas": "3"}
     found = json.dumps({"items": [{"metadata": {"name": "shop", "annotations": annotations}}]})
@@ -140,24 +140,6 @@ def test_installed_cluster_keeps_its_name(tmp_path: Path) -> None:
     assert "shop-keygen" not in {each["metadata"]["name"] for each in resources}
     renamed = helm("template", "shop", values="unisono.nameOverride=db", chart=parent)
     assert renamed.returncode and "set fullnameOverride=shop" in renamed.stderr
-
-
-@pytest.mark.parametrize(("policy", "owner"), [("", "Helm"), ("keep", "ConfigMap")])
-def test_secret_of_an_older_release_stays_in_it_until_it_is_kept(
-    policy: str, owner: str, tmp_path: Path
-) -> None:
-    """Helm would otherwise delete it. A constant stands in for `lookup`."""
-    chart = Path(shutil.copytree(CHART, tmp_path / "unisono"))
-    annotations = {"meta.helm.sh/release-name": "shop", "helm.sh/resource-policy": policy}
-    found = json.dumps({"metadata": {"annotations": annotations}})
-    clients = chart / "templates" / "clients.yaml"
-    lookup = 'lookup "v1" "Secret" $.Release.Namespace $secret'
-    clients.write_text(clients.read_text().replace(lookup, f"fromJson `{found}`"))
-    kinds = {
-        x["kind"]: x for x in render(chart=chart) if x["metadata"]["name"] == "shop-client-app"
-    }
-    assert kinds["ConfigMap"]["data"]["owner"] == owner
-    assert ("Secret" in kinds) == (owner == "Helm")
 
 
 def test_credentials_do_not_wait_for_the_pods_of_a_parent() -> None:

@@ -163,19 +163,6 @@ def install_previous_chart(shop: Release) -> None:
     shop.run(f"{install} --set storage.class=local")
 
 
-@pytest.mark.xfail(
-    strict=True,
-    raises=pytest.RaisesExc(AssertionError, match="^Helm shows credentials"),
-    reason="the Secrets of 0.5.0 stay in the release, so that a rollback keeps them",
-)
-def test_upgrade_from_the_previous_release_hides_the_credentials(box: Sandbox) -> None:
-    with namespace(box, "previous-secrets") as shop:
-        install_previous_chart(shop)
-        shop.run(*procedure("Upgrade"))
-        is_shown = "credentials.pem:" in shop.run("helm status shop -o yaml")
-        assert not is_shown, "Helm shows credentials"
-
-
 def test_members_keep_their_nodes_from_the_previous_release(box: Sandbox) -> None:
     """They return after an upgrade, after growth and beside a cordoned node. The key stays."""
     with namespace(box, "previous") as shop:
@@ -187,7 +174,6 @@ def test_members_keep_their_nodes_from_the_previous_release(box: Sandbox) -> Non
             shop.run(*procedure("Upgrade"))
             shop.run(procedure("Grow and shrink")[0].replace("replicas=3", "replicas=5"))
             shop.wait_for_voters(5)
-            shop.run(*procedure("Upgrade", 1))
             assert "credentials.pem:" not in shop.run("helm status shop -o yaml")
             assert shop.run(read_key) == key and nodes.items() < shop.nodes().items()
             (emptiest, _), (crowded, count) = Counter(shop.nodes().values()).most_common()[::-2]

@@ -315,11 +315,6 @@ def test_interrupted_installation_can_be_repeated(node: Container) -> None:
     assert software(node) == "unisono-corosync"
 
 
-def test_package_that_replaced_corosync_is_not_upgraded(node: Container) -> None:
-    install_dummy(node, "unisono-corosync", "0.2.0", "/opt/old")
-    check_refusal(node, f"apt-get -y {THERE}", "apt purge unisono-corosync")
-
-
 def test_installation_checks_the_configuration_before_it_stops_anything(node: Container) -> None:
     node.check(f"{CONFIGURE}systemctl start corosync; cd /etc/corosync; cp corosync.conf good")
     move, reason = f"apt-get -y {THERE}", "Unisono could not start on this node"
@@ -332,10 +327,7 @@ def test_installation_checks_the_configuration_before_it_stops_anything(node: Co
         node.check(f"cd /etc/corosync; {fault}")
         check_refusal(node, move, reason)
         node.check(f"cd /etc/corosync; {repair}")
-    helper = "/usr/libexec/unisono/check-configuration"
-    node.check(f"mv {helper} /opt")
-    check_refusal(node, move, "upgrade the package unisono first")
-    node.check(f"mv /opt/check-configuration {helper}; systemctl stop corosync")
+    node.check("systemctl stop corosync")
     node.check("rm /etc/corosync/corosync.conf")  # a host that has not joined a cluster yet
     apt(node, THERE)
 

@@ -52,11 +52,8 @@ def issue(name: str, *options: str) -> str:
 @contextmanager
 def temporary_credentials(name: str, *options: str) -> Iterator[Path]:
     """Provide a file with credentials that last a day, and about whose expiry nothing warns."""
-    # An upgrade of the chart may keep the image of 0.5.0, which lacks the option.
-    usage = subprocess.check_output(["unisono", "auth", "credentials", "--help"], text=True)
-    mark = ["--single-use"] if "--single-use" in usage else []
     with NamedTemporaryFile("w") as file:
-        file.write(issue(name, *options, *mark, "--days", "1"))
+        file.write(issue(name, *options, "--single-use", "--days", "1"))
         file.flush()
         yield Path(file.name)
 

@@ -29,12 +29,8 @@ def write_secret(name: str, credentials: str) -> None:
     """Create or update the Secret that the ConfigMap `name` describes. Raises OSError."""
     source = call_api(f"configmaps/{name}")
     metadata = json.loads(source["data"]["metadata"])
-    # A rollback to 0.5.0 deletes the ConfigMap, which must not take Helm's own Secret with it.
-    if source["data"]["owner"] == "ConfigMap":
-        owner = {"apiVersion": "v1", "kind": "ConfigMap", "name": name}
-        metadata["ownerReferences"] = [{**owner, "uid": source["metadata"]["uid"]}]
-    else:
-        metadata = {"name": name}
+    owner = {"apiVersion": "v1", "kind": "ConfigMap", "name": name}
+    metadata["ownerReferences"] = [{**owner, "uid": source["metadata"]["uid"]}]
     files = {"url": source["data"]["url"], "credentials.pem": credentials}
     data = {key: b64encode(text.encode()).decode() for key, text in files.items()}
     secret = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data}

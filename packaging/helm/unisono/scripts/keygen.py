@@ -19,7 +19,7 @@ def has_volumes(name: str) -> bool:
 def main(name: str, former_name: str, metadata: object) -> None:
     """Generate a key, unless one exists or `metadata` is None.
 
-    `former_name` is the name that version 0.5.0 of the chart would have chosen.
+    `former_name` is the release's name, which the volumes of an existing dependency may have.
     """
     if has_volumes(name):
         # The members would refuse a new key, and all credentials that were issued with it.

@@ -1,6 +1,6 @@
 {{/*
 The name of this chart's StatefulSet, if Helm is connected and finds one. A release may have the
-chart several times, under aliases. Version 0.5.0 did not record the alias.
+chart several times, under aliases. A StatefulSet that does not state its alias matches any.
 */}}
 {{- define "unisono.installedName" -}}
 {{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}

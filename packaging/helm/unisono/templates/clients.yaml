@@ -5,21 +5,6 @@
 {{- range $client, $_ := $clients }}
 {{- $secret := print $cluster "-client-" $client }}
 {{- $metadata := include "unisono.metadata" (list $ $secret "credentials") }}
-{{- /*
-Version 0.5.0 made the Secret part of the release. It stays so until the user marks it to be kept,
-because Helm would delete it now, and could not safely take it back in a rollback.
-*/}}
-{{- $found := dig "metadata" "annotations" dict (lookup "v1" "Secret" $.Release.Namespace $secret) }}
-{{- $isInRelease := eq (get $found "meta.helm.sh/release-name") $.Release.Name }}
-{{- $isInRelease = and $isInRelease (ne (get $found "helm.sh/resource-policy") "keep") }}
-{{- if $isInRelease }}
-apiVersion: v1
-kind: Secret
-metadata: {{- $metadata | nindent 2 }}
-data:
-  url: {{ include "unisono.url" $ | b64enc }}
----
-{{- end }}
 # `helm status` prints the live state of the release's resources, so the jobs below create the
 # Secret from this description. Kubernetes deletes it together with this ConfigMap.
 apiVersion: v1
@@ -28,7 +13,6 @@ metadata: {{- $metadata | nindent 2 }}
 data:
   metadata: {{ fromYaml $metadata | toJson | quote }}
   url: {{ include "unisono.url" $ }}
-  owner: {{ ternary "Helm" "ConfigMap" $isInRelease }}
 ---
 {{- end }}
 apiVersion: v1
