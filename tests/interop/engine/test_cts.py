@@ -13,7 +13,7 @@ daemon runs the ring:
 * "Could not get executable for PID", when pacemakerd checks a child that has just exited.
 * "Error in connection setup", when pacemakerd checks a child that is shutting down.
 * "Error connecting to the scheduler" and "Not respawning ... until cluster returns", when a signal
-  interrupts a connection (see findings/libqb-signal-fails-a-connection.sh).
+  interrupts a connection: libqb then fails `cpg_initialize`, which pacemakerd does not repeat.
 
 These tests of CTS are left out, for reasons that apply to Corosync as well:
 
