@@ -137,7 +137,7 @@ def test_nodes_that_start_together_are_no_fault() -> None:
     ("state", "cause", "expected"),
     [
         ("excluded", "joining", "is being admitted"),
-        ("quarantined", "unstable", "is not in the ring"),  # from a daemon of 0.3.0
+        ("later", "unknown", "is not in the ring"),  # a later release may add states
     ],
 )
 def test_node_that_answers_from_outside_the_ring_is_named(

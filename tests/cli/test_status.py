@@ -38,7 +38,7 @@ def test_nodes_are_named_and_exclusions_explained() -> None:
     ("state", "cause", "text"),
     [
         ("excluded", "stuttering", "it pauses repeatedly"),
-        ("quarantined", "unstable", "unstable"),  # from a daemon of 0.3.0
+        ("later", "unknown", "unknown"),  # a later release may add states
     ],
 )
 def test_repeated_exclusions_are_counted(state: str, cause: str, text: str) -> None:

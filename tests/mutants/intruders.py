@@ -9,7 +9,7 @@ from unisono.replication.protocol.replica import ReplicaCore
 INTRUDERS: Final = {
     Mutant(
         "any-successor-supersedes",
-        "A restored member supersedes a running majority, as in release 0.2.0.",
+        "A restored member supersedes a running majority.",
         view_change,
         "_list_clusters",
         "{*clusters}",

@@ -29,7 +29,7 @@ from unisono.store.commands.member import command as member
 from unisono.store.metrics import SECTIONS as METRICS
 
 RECORD = ROOT / "tests/upgrade/public_names"
-DEPRECATED = ROOT / "tests/upgrade/deprecated.txt"
+CHANGELOG = ROOT / "CHANGELOG.md"
 HEADER = (
     f"# The names of release {VERSION}. Written by tests/upgrade/public_names.py; do not edit.\n"
 )
@@ -219,45 +219,55 @@ def satisfies(old: str, new: str) -> bool:
     return not old or {*new.split("|")} <= {*old.split("|")}  # a JSON key may lose a type
 
 
-def is_covered(line: str, names: Collection[str]) -> bool:
-    """Return True if a line describes one of `names`, or a part of one, such as a method."""
-    return any(re.match(rf"{re.escape(name)}($|[ .:\[])", line) for name in names)
+def find_broken(recorded: Collection[str], current: Iterable[str], steps: str = "") -> list[str]:
+    """Describe each line of a record that no longer holds, unless `steps` mention its name.
 
-
-def find_broken(
-    recorded: Iterable[str], current: Iterable[str], deprecated: Collection[str] = ()
-) -> list[str]:
-    """Describe each line of a record that no longer holds, unless its name was deprecated."""
+    They mention a name in backticks, and a configuration key without its file. A name that has gone
+    takes its parts with it: a class its members, a command its options, and a key its values.
+    """
     properties: dict[str, list[str]] = {}
     for name, _, text in (line.partition(": ") for line in current):
         properties.setdefault(name, []).append(text)
+    mentioned = set(re.findall(r"`([^`]+)`", " ".join(steps.replace("```", "").split())))
+    wholes = {line.partition(": ")[0] for line in recorded}
     broken = []
     for line in recorded:
         name, _, old = line.partition(": ")
         found = properties.get(name, [])
-        if not any(satisfies(old, new) for new in found) and not is_covered(line, deprecated):
+        if any(satisfies(old, new) for new in found):
+            continue
+        parents = (name[: each.start()] for each in re.finditer(r"[ .\[]", name))
+        names = name, *(each for each in parents if each in wholes and each not in properties)
+        if mentioned.isdisjoint(re.sub(r"^\S+\.conf ", "", each) for each in names):
             broken.append(f"{line} -> {'; '.join(found) if found else 'gone'}")
     return broken
 
 
-def read_names(text: str) -> list[str]:
-    return [line for line in text.splitlines() if line and not line.startswith("#")]
-
-
 def read_record(kind: str) -> list[str]:
-    return read_names((RECORD / f"{kind}.txt").read_text())
+    return (RECORD / f"{kind}.txt").read_text().splitlines()[1:]
+
+
+def read_upgrade_steps(changelog: str, recorded: str) -> str:
+    """Return the upgrade steps of the changelog's entries that follow the release `recorded`."""
+    later, heading, _ = changelog.partition(f"\n## {recorded} ")
+    assert heading, f"the changelog has no release {recorded}"
+    return "".join(re.findall(r"(?ms)^### Upgrade steps$(.*?)(?=^###? |\Z)", later))
+
+
+def check(kind: str, current: Iterable[str]) -> list[str]:
+    """Describe the names of the last release that have gone or changed without an upgrade step."""
+    release = re.findall(r"\d+\.\d+\.\d+", (RECORD / f"{kind}.txt").read_text())[0]
+    return find_broken(
+        read_record(kind), current, read_upgrade_steps(CHANGELOG.read_text(), release)
+    )
 
 
 def main() -> None:
     record = {kind: {*list_names()} for kind, list_names in KINDS.items()}
-    deprecated = read_names(DEPRECATED.read_text())
-    for name in deprecated:
-        if not any(is_covered(line, [name]) for lines in record.values() for line in lines):
-            raise SystemExit(f"{name} is not a public name: remove it from {DEPRECATED}")
     for kind, lines in record.items():  # recording again must not hide a broken promise
-        if broken := find_broken(read_record(kind), lines, read_record("deprecated")):
+        if broken := check(kind, lines):
             raise SystemExit("\n".join(["these names have gone or changed:", *broken]))
-    for kind, lines in (*record.items(), ("deprecated", {*deprecated})):
+    for kind, lines in record.items():
         (RECORD / f"{kind}.txt").write_text(HEADER + "".join(f"{x}\n" for x in sorted(lines)))
 
 

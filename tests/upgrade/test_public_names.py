@@ -1,4 +1,4 @@
-"""The public names of the last release still work, unless that release has deprecated them."""
+"""The public names of the last release still work, or the changelog has a step for them."""
 
 from functools import cache
 
@@ -6,8 +6,7 @@ import pytest
 
 from tests.support.cases import in_one_test
 from tests.upgrade import public_names
-from tests.upgrade.public_names import DEPRECATED, KINDS, find_broken, read_names, read_record
-from tools.pages import ROOT
+from tests.upgrade.public_names import KINDS, find_broken, read_upgrade_steps
 
 pytestmark = pytest.mark.long
 
@@ -19,21 +18,16 @@ def current(kind: str) -> frozenset[str]:
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_names_of_the_last_release_still_work(kind: str) -> None:
-    broken = "\n".join(find_broken(read_record(kind), current(kind), read_record("deprecated")))
+    broken = "\n".join(public_names.check(kind, current(kind)))
     assert not broken, (
         f"These public names of the last release have gone or changed:\n{broken}\n"
-        f"Keep them for one more release, and list them in {DEPRECATED}."
+        "If users gain from that, name each in backticks under `Upgrade steps` in CHANGELOG.md."
     )
 
 
 def test_every_command_with_json_output_is_covered() -> None:
     covered = {line.partition(" --json")[0] for line in current("json")}
     assert covered == {*public_names.list_json_commands()}, "update tests/upgrade/json_output.py"
-
-
-def test_changelog_mentions_every_deprecated_name() -> None:
-    changelog = (ROOT / "CHANGELOG.md").read_text()
-    assert [x for x in read_names(DEPRECATED.read_text()) if f"`{x}`" not in changelog] == []
 
 
 @pytest.mark.parametrize(
@@ -51,7 +45,7 @@ def test_changelog_mentions_every_deprecated_name() -> None:
         ("chart", ".Values.storage.size", "integer"),
     ],
 )
-def test_name_may_go_or_change_only_if_deprecated(
+def test_name_may_go_or_change_only_with_an_upgrade_step(
     kind: str, name: str, changed: str | None
 ) -> None:
     names = current(kind)
@@ -60,12 +54,20 @@ def test_name_may_go_or_change_only_if_deprecated(
         assert {
             line.split(" -> ")[0].partition(": ")[0] for line in find_broken(names, edited)
         } == {name}
-        assert find_broken(names, edited, deprecated=[name]) == []
+        assert find_broken(names, edited, f"Replace `{name.removeprefix('unisonod.conf ')}`.") == []
 
 
-def test_deprecation_covers_parts_but_not_longer_names() -> None:
+def test_step_covers_the_parts_of_a_name_only_if_that_has_gone() -> None:
     recorded = ["unisono.Lock: class", "unisono.Lock.name", "unisono.LockInfo: class"]
-    assert find_broken(recorded, [], ["unisono.Lock"]) == ["unisono.LockInfo: class -> gone"]
+    steps = "Replace `unisono.Lock` in `unisono`."
+    assert find_broken(recorded, [], steps) == ["unisono.LockInfo: class -> gone"]
+    assert find_broken(recorded, recorded[::2], steps) == ["unisono.Lock.name -> gone"]
+
+
+def test_only_upgrade_steps_since_the_last_release_count() -> None:
+    entry = "\n## {} (date)\n\n### Upgrade steps\n\n`{}`\n\n### Added\n\n`added`\n"
+    changelog = entry.format("0.7.0", "new") + entry.format("0.6.0", "old")
+    assert read_upgrade_steps(changelog, "0.6.0").split() == ["`new`"]
 
 
 @in_one_test(

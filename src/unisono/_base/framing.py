@@ -1,6 +1,7 @@
 """Incremental decoding of length-prefixed frames.
 
-Decision record 0015 explains which readers use this decoder and why two of them do not.
+Two readers on the message path do not use it. `ReceiveBuffer` reuses one buffer, which the servers
+cannot do because they keep frames, and the AIS daemon scans runs of requests in place.
 """
 
 from struct import Struct

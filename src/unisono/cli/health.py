@@ -212,7 +212,7 @@ def nodes_by_release(status: Status) -> dict[str, list[int]]:
 
 
 def describe_releases(status: Status, name: Callable[[int], str]) -> str:
-    """Describe who runs what, as in `0.5.0 on a, b; Corosync on c`, or return "" if unknown."""
+    """Describe who runs what, as in `1.2.3 on a, b; Corosync on c`, or return "" if unknown."""
     groups = nodes_by_release(status)
     if len(groups) == 1:
         return f"{next(iter(groups))} on all members"

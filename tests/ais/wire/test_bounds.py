@@ -151,7 +151,7 @@ def test_overlong_list_is_refused_before_its_items_are_decoded() -> None:
 
 
 def test_logged_request_beyond_a_bound_gets_the_response_of_its_format_level() -> None:
-    """Release 0.5.0 replicates a `Publish` unchecked, and its replicas store this response."""
+    """A stored log may have a `Publish` beyond the bound, and its replay must get this response."""
     client = ReplicaPair().connect()
     channel = client.open(evt.OpenChannel(b"e", 7))
     response = client.responses[client.send(evt.Publish(channel, (b"p",), audience=ENTRIES * 65))]

@@ -105,10 +105,10 @@ async def is_dropped(harness: Harness, reason: str) -> bool:
     )
 
 
-# -- A1: handshake ---------------------------------------------------------------------------------
+# -- handshake -------------------------------------------------------------------------------------
 
 
-async def test_a1_reflected_challenge_is_not_answered(serve: Factory) -> None:
+async def test_reflected_challenge_is_not_answered(serve: Factory) -> None:
     harness = serve(configure(MULTICAST))
     listener = harness.multicast
     listener.received(make_request(), AGENT)
@@ -124,7 +124,7 @@ async def test_a1_reflected_challenge_is_not_answered(serve: Factory) -> None:
     assert not harness.machines.operations
 
 
-async def test_a1_failed_handshake_is_logged_and_penalised(
+async def test_failed_handshake_is_logged_and_penalised(
     serve: Factory,
 ) -> None:
     harness = serve(configure(MULTICAST, 'source_rate = "1";'))
@@ -144,10 +144,10 @@ async def test_a1_failed_handshake_is_logged_and_penalised(
     assert harness.statistics.dropped["rate"] == 1
 
 
-# -- A2, A10, A11: keys identify the requester -----------------------------------------------------
+# -- keys identify the requester -------------------------------------------------------------------
 
 
-async def test_a2_request_signed_with_wrong_key_is_dropped(
+async def test_request_signed_with_wrong_key_is_dropped(
     serve: Factory,
 ) -> None:
     harness = serve(configure(MULTICAST))
@@ -163,9 +163,7 @@ groups { group { key = "web1"; uuid = "test"; } group { ip = "192.0.2.7"; uuid =
 
 
 @pytest.mark.parametrize(("key", "result"), [(b"one", b"\0"), (b"two", b"\3")])
-async def test_a10_a11_per_vm_key_determines_permissions(
-    serve: Factory, key: bytes, result: bytes
-) -> None:
+async def test_per_vm_key_determines_permissions(serve: Factory, key: bytes, result: bytes) -> None:
     keys = (Key("web1", b"one"), Key("web2", b"two"))
     harness = serve(configure(MULTICAST) + OWN_KEYS, keys=keys)
     harness.multicast.received(make_request(key=key), AGENT)
@@ -233,7 +231,7 @@ async def test_explanation_reveals_nothing_to_requester_without_permission(serve
     assert await harness.read(len(expected)) == expected
 
 
-async def test_a10_mismatched_callback_address_is_dropped(
+async def test_mismatched_callback_address_is_dropped(
     serve: Factory,
 ) -> None:
     harness = serve(configure(MULTICAST))
@@ -241,7 +239,7 @@ async def test_a10_mismatched_callback_address_is_dropped(
     assert await is_dropped(harness, "address")
 
 
-# -- A3: signature ---------------------------------------------------------------------------------
+# -- signature -------------------------------------------------------------------------------------
 
 
 def with_byte(data: bytes, offset: int, value: int) -> bytes:
@@ -251,13 +249,13 @@ def with_byte(data: bytes, offset: int, value: int) -> bytes:
 
 
 @pytest.mark.parametrize("offset", [3, 67, 95])
-async def test_a3_nonzero_padding_is_dropped(serve: Factory, offset: int) -> None:
+async def test_nonzero_padding_is_dropped(serve: Factory, offset: int) -> None:
     harness = serve(configure(MULTICAST))
     harness.multicast.received(with_byte(make_request(), offset, 2), AGENT)
     assert await is_dropped(harness, "malformed")
 
 
-async def test_a3_request_for_other_transport_is_dropped(serve: Factory) -> None:
+async def test_request_for_other_transport_is_dropped(serve: Factory) -> None:
     harness = serve(configure(MULTICAST))
     harness.multicast.received(make_tcp_request(), AGENT)
     assert await is_dropped(harness, "address")
@@ -268,7 +266,7 @@ async def test_a3_request_for_other_transport_is_dropped(serve: Factory) -> None
     assert harness.statistics.dropped["address"] == 1
 
 
-def test_a3_short_key_produces_warning(tmp_path: Path) -> None:
+def test_short_key_produces_warning(tmp_path: Path) -> None:
     (tmp_path / "key").write_bytes(KEY)
     (tmp_path / "key").chmod(0o600)
     file = tmp_path / "conf"
@@ -277,10 +275,10 @@ def test_a3_short_key_produces_warning(tmp_path: Path) -> None:
     assert "has 32 bytes; a strong key has 4096 random bytes" in warning
 
 
-# -- A4, A5: replays and stale requests ------------------------------------------------------------
+# -- replays and stale requests --------------------------------------------------------------------
 
 
-async def test_a4_replayed_request_is_dropped(serve: Factory) -> None:
+async def test_replayed_request_is_dropped(serve: Factory) -> None:
     now = [0]
     harness = serve(configure(MULTICAST), clock=lambda: now[0])
     listener, data = harness.multicast, make_request()
@@ -292,7 +290,7 @@ async def test_a4_replayed_request_is_dropped(serve: Factory) -> None:
     assert harness.machines.operations == [("stop", "test")]
 
 
-async def test_a5_expired_request_is_not_executed(serve: Factory) -> None:
+async def test_expired_request_is_not_executed(serve: Factory) -> None:
     now = [0]
     harness = serve(configure(MULTICAST), clock=lambda: now[0])
     harness.multicast.received(make_request(), AGENT)
@@ -302,7 +300,7 @@ async def test_a5_expired_request_is_not_executed(serve: Factory) -> None:
     assert not harness.machines.operations
 
 
-async def test_a5_newer_request_from_same_port_supersedes_older(
+async def test_newer_request_from_same_port_supersedes_older(
     serve: Factory,
 ) -> None:
     harness = serve(configure(MULTICAST))
@@ -318,7 +316,7 @@ async def test_a5_newer_request_from_same_port_supersedes_older(
         await asyncio.sleep(0)
 
 
-async def test_a5_disconnect_cancels_unstarted_operation(serve: Factory) -> None:
+async def test_disconnect_cancels_unstarted_operation(serve: Factory) -> None:
     machines, resume = FakeHypervisor(TEST), asyncio.Event()
     inventory = machines.inventory
 
@@ -342,7 +340,7 @@ async def test_a5_disconnect_cancels_unstarted_operation(serve: Factory) -> None
     assert not machines.operations
 
 
-async def test_a5_request_fails_if_hypervisor_hangs(
+async def test_request_fails_if_hypervisor_hangs(
     serve: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(responder, "FENCING_REQUEST_SECONDS_MAX", 0.02)
@@ -397,10 +395,10 @@ async def test_request_is_released_if_agent_rejects_callback(
     assert not harness.machines.operations
 
 
-# -- A6, A7: a key is required by default ----------------------------------------------------------
+# -- a key is required by default ------------------------------------------------------------------
 
 
-def test_a6_configuration_without_key_is_rejected(tmp_path: Path) -> None:
+def test_configuration_without_key_is_rejected(tmp_path: Path) -> None:
     file = tmp_path / "conf"
     file.write_text(configure(TCP, listener_options='key_file = "absent";'))
     with pytest.raises(ConfigErrors, match="absent is missing: copy it from another host, or"):
@@ -411,7 +409,7 @@ def test_a6_configuration_without_key_is_rejected(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("auth", ["none", "sha1", "sha512"])
 @pytest.mark.parametrize("signature", ["none", "sha1", "sha512"])
-async def test_a7_hash_and_auth_are_independent(serve: Factory, signature: str, auth: str) -> None:
+async def test_hash_and_auth_are_independent(serve: Factory, signature: str, auth: str) -> None:
     listener_options = f'hash = "{signature}"; auth = "{auth}";'
     harness = serve(configure(TCP, 'insecure = "yes";', listener_options))
     names = ("none", "sha1", "sha256", "sha512")
@@ -424,10 +422,10 @@ async def test_a7_hash_and_auth_are_independent(serve: Factory, signature: str, 
     assert len(warnings) == (signature, auth).count("none")
 
 
-# -- A8: denial of service -------------------------------------------------------------------------
+# -- denial of service -----------------------------------------------------------------------------
 
 
-async def test_a8_idle_connections_do_not_block_others(serve: Factory) -> None:
+async def test_idle_connections_do_not_block_others(serve: Factory) -> None:
     harness = serve(configure(TCP))
     listener = harness.stream
     silent = [socket.socketpair() for _ in range(50)]
@@ -445,7 +443,7 @@ async def test_a8_idle_connections_do_not_block_others(serve: Factory) -> None:
             theirs.close()
 
 
-async def test_a8_slow_handshake_hits_overall_deadline(
+async def test_slow_handshake_hits_overall_deadline(
     serve: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("unisono.fencing.daemon.listener.FENCING_HANDSHAKE_SECONDS_MAX", 0.05)
@@ -468,7 +466,7 @@ async def test_a8_slow_handshake_hits_overall_deadline(
     ("source", "port"),
     [("127.0.0.1", 1229), ("203.0.113.5", 1229), ("192.0.2.255", 1229), (AGENT, 22)],
 )
-async def test_a8_disallowed_callback_target_is_dropped(
+async def test_disallowed_callback_target_is_dropped(
     serve: Factory, source: str, port: int
 ) -> None:
     harness = serve(configure(MULTICAST, listener_options='callback_ports = "1229,32768-60999";'))
@@ -476,7 +474,7 @@ async def test_a8_disallowed_callback_target_is_dropped(
     assert await is_dropped(harness, "address")
 
 
-async def test_a8_spoofed_flood_does_not_lock_out_agent(
+async def test_spoofed_flood_does_not_lock_out_agent(
     serve: Factory,
 ) -> None:
     harness = serve(configure(MULTICAST, 'source_rate = "1";'))
@@ -497,7 +495,7 @@ async def test_a8_spoofed_flood_does_not_lock_out_agent(
     assert await complete_callback(harness) == bytes((SUCCESS,))
 
 
-async def test_a8_rate_limit_precedes_signature_check(
+async def test_rate_limit_precedes_signature_check(
     serve: Factory,
 ) -> None:
     harness = serve(configure(MULTICAST, 'source_rate = "1";'))
@@ -511,7 +509,7 @@ async def test_a8_rate_limit_precedes_signature_check(
     assert harness.statistics.dropped["rate"] == 1
 
 
-def test_a8_each_key_is_hashed_only_once(
+def test_each_key_is_hashed_only_once(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     hashed_keys: list[bytes] = []
@@ -528,7 +526,7 @@ def test_a8_each_key_is_hashed_only_once(
     assert hashed_keys == [key.secret for key in keys]
 
 
-async def test_a8_signed_requests_are_rate_limited(serve: Factory) -> None:
+async def test_signed_requests_are_rate_limited(serve: Factory) -> None:
     harness = serve(configure(MULTICAST, 'source_rate = "1";'))
     data = make_request(STATUS)
     for _ in range(4):  # an attacker replays the first request
@@ -539,17 +537,17 @@ async def test_a8_signed_requests_are_rate_limited(serve: Factory) -> None:
     assert harness.statistics.dropped["rate"] == 2
 
 
-# -- A9: sizes -------------------------------------------------------------------------------------
+# -- sizes -----------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("size", [0, 1, REQUEST_BYTES - 1, REQUEST_BYTES + 1])
-async def test_a9_datagram_of_wrong_size_is_dropped(serve: Factory, size: int) -> None:
+async def test_datagram_of_wrong_size_is_dropped(serve: Factory, size: int) -> None:
     harness = serve(configure(MULTICAST))
     harness.multicast.received((make_request() + b"\0")[:size], AGENT)
     assert await is_dropped(harness, "malformed")
 
 
-async def test_a9_long_names_are_truncated_and_zero_padded(serve: Factory) -> None:
+async def test_long_names_are_truncated_and_zero_padded(serve: Factory) -> None:
     harness = serve(configure(MULTICAST), TEST._replace(name="ü" * 40))
     harness.multicast.received(make_request(HOSTLIST, ""), AGENT)
     assert await complete_callback(harness) == b"\xfd"
@@ -559,17 +557,17 @@ async def test_a9_long_names_are_truncated_and_zero_padded(serve: Factory) -> No
     assert record[129] == 0
 
 
-# -- A12 to A14 ------------------------------------------------------------------------------------
+# -- key rotation and access -----------------------------------------------------------------------
 
 
-async def test_a12_both_keys_are_accepted_during_rotation(serve: Factory) -> None:
+async def test_both_keys_are_accepted_during_rotation(serve: Factory) -> None:
     harness = serve(configure(MULTICAST), keys=(Key("", b"new"), Key("", b"old")))
     for key in (b"new", b"old"):
         harness.multicast.received(make_request(STATUS, key=key), AGENT)
         assert await complete_callback(harness, key) == bytes((SUCCESS,))
 
 
-def test_a13_serial_framing_recovers_from_noise_and_pauses() -> None:
+def test_serial_framing_recovers_from_noise_and_pauses() -> None:
     frames = SerialFrames()
     frame = encode_serial_request(Request(OFF, "test"))
     assert list(frames.feed(b"noise ab" + frame[:10], 0)) == []
@@ -579,7 +577,7 @@ def test_a13_serial_framing_recovers_from_noise_and_pauses() -> None:
     assert frames.skipped == 8 + 20
 
 
-async def test_a14_secrets_are_compared_in_constant_time(
+async def test_secrets_are_compared_in_constant_time(
     serve: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     compared = []
@@ -596,10 +594,10 @@ async def test_a14_secrets_are_compared_in_constant_time(
     assert compared == [BLOCK_BYTES, BLOCK_BYTES]
 
 
-# -- A16: success is verified ----------------------------------------------------------------------
+# -- success is verified ---------------------------------------------------------------------------
 
 
-async def test_a16_off_fails_if_vm_keeps_running(
+async def test_off_fails_if_vm_keeps_running(
     serve: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(local_backend, "FENCING_POWER_SECONDS_MAX", 0.05)

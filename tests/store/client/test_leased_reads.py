@@ -132,7 +132,7 @@ def test_nothing_changes_below_the_level(monkeypatch: pytest.MonkeyPatch) -> Non
             await (visits := await client.open("visits", Counter)).add()
             assert not await site.count_leased(visits.get)
             assert not site.core(site.primary).read_leased(print)
-            assert type(client._session.status).__name__ == "Status", "0.5.0 knows no other"
+            assert type(client._session.status).__name__ == "Status", "level 4 has no other"
 
     monkeypatch.setattr(member, "LEVELS", Levels(4, 4))
     Site().run(scenario)

@@ -1,6 +1,7 @@
 """A randomised test that at most one partition has a majority under dynamic membership.
 
-Decision record 0012 gives the argument.
+The members disagree about the peer list during a rolling update. The ring adopts the highest
+expected votes among them, and does not lower those while they run.
 """
 
 from random import Random

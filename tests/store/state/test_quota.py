@@ -243,7 +243,7 @@ def test_only_a_consumer_may_exceed_the_quota_and_only_a_little() -> None:
 def test_follow_up_with_a_key_gains_room_only_at_its_level(
     level: int, expected: list[object]
 ) -> None:
-    """Release 0.5.0 takes the unknown command for a producer's, and so must a member beside it."""
+    """Below its level, a command counts as a producer's, or a replay would have other results."""
     log, job = Requests(), (b"job", 0, 1, 0, 0)
     log.view(level=level)
     log.call(("put", bytes(MIB), 0, 1, 0), kind="Queue")
