@@ -131,6 +131,34 @@ def test_qemu_that_migrated_to_a_silent_host_is_not_off(tmp_path: Path) -> None:
 
 @pytest.mark.usefixtures("tools")
 @pytest.mark.slow
+@pytest.mark.parametrize("layout", ["three", "three-hook"])
+def test_fenced_host_boots_behind_a_partition(layout: str, tmp_path: Path) -> None:
+    """Without the hook, libvirtd autostarts the guest. With it, the guest stays off."""
+    steps: list[Step] = [
+        GuestAction(verb, VM, 2, "vm1") for verb in ("define", "autostart", "start")
+    ]
+    steps += [HostAction("wait", 0, "6"), HostAction("partition", 2), HostAction("fence", 2)]
+    steps += [HostAction("power_on", 2), HostAction("start", 2, "libvirtd"), HostAction("detect")]
+    steps += [Batch((Request("off", VM, VM),))]
+    summary = run(LAYOUTS[layout], 1, Settings(BIN, tmp_path), print, steps)
+    assert not summary.violations
+    assert ("faulty off: done" in summary.answers) == (layout == "three-hook")
+
+
+@pytest.mark.usefixtures("tools")
+@pytest.mark.slow
+def test_independent_host_waits_for_one_that_it_cannot_reach(tmp_path: Path) -> None:
+    off = Batch((Request("off", VM, VM),))
+    steps: list[Step] = [GuestAction("define", VM, n, "vm1") for n in (1, 2)]
+    steps += [GuestAction("start", VM, 1, "vm1"), HostAction("wait", 0, "3"), off]
+    steps += [HostAction("partition", 2), GuestAction("start", VM, 2, "vm1"), HostAction("detect")]
+    summary = run(LAYOUTS["two-independent"], 2, Settings(BIN, tmp_path), print, [*steps, off])
+    assert not summary.violations
+    assert summary.answers["healthy off: done"] == 1
+
+
+@pytest.mark.usefixtures("tools")
+@pytest.mark.slow
 def test_image_that_is_removed_soon_after_its_save_is_gone(tmp_path: Path) -> None:
     steps: list[Step] = [GuestAction("define", VM, n, "vm1") for n in (1, 2)]
     steps += [GuestAction(verb, VM, 1, "vm1") for verb in ("start", "managed_save")]
@@ -300,32 +328,32 @@ def follow(layout: str, *states: tuple[tuple[Process, ...], Conditions]) -> Know
 
 def test_only_the_guests_own_host_excuses_a_refusal() -> None:
     on_1 = (OLD._replace(host=1),)
-    assert follow("two", (on_1, HEALTHY), (on_1, LOST)).can_account(FIRST, LOST)
-    assert follow("two", (on_1, HEALTHY), ((), HEALTHY), ((), LOST)).can_account(FIRST, LOST)
-    assert follow("two", ((OLD,), HEALTHY), (on_1, HEALTHY)).can_account(FIRST, LOST)
-    assert not follow("two", ((OLD,), HEALTHY), ((), LOST)).can_account(FIRST, LOST)
+    assert follow("two-hook", (on_1, HEALTHY), (on_1, LOST)).can_account(FIRST, LOST)
+    assert follow("two-hook", (on_1, HEALTHY), ((), HEALTHY), ((), LOST)).can_account(FIRST, LOST)
+    assert follow("two-hook", ((OLD,), HEALTHY), (on_1, HEALTHY)).can_account(FIRST, LOST)
+    assert not follow("two-hook", ((OLD,), HEALTHY), ((), LOST)).can_account(FIRST, LOST)
 
 
 def test_either_side_of_a_partition_may_have_run_a_guest_last() -> None:
     split, on_1 = HEALTHY._replace(groups=(FIRST, BOTH - FIRST), isolated=2), OLD._replace(host=1)
     both, stopped = [((NEW,), split), ((on_1,), split)], [((), split), ((), HEALTHY)]
-    assert not follow("two", *both, *stopped).can_account(FIRST, LOST)
-    assert follow("two", both[1], *stopped).can_account(FIRST, LOST)
-    assert follow("two", *both, ((on_1,), HEALTHY), ((), HEALTHY)).can_account(FIRST, LOST)
+    assert not follow("two-hook", *both, *stopped).can_account(FIRST, LOST)
+    assert follow("two-hook", both[1], *stopped).can_account(FIRST, LOST)
+    assert follow("two-hook", *both, ((on_1,), HEALTHY), ((), HEALTHY)).can_account(FIRST, LOST)
 
 
 def test_transient_guest_of_a_fenced_host_must_be_served() -> None:
     fenced = LOST._replace(fenced={2: FIRST})
-    knowledge = follow("two", ((OLD,), HEALTHY), ((), LOST), ((), fenced))
+    knowledge = follow("two-hook", ((OLD,), HEALTHY), ((), LOST), ((), fenced))
     assert knowledge.can_account(FIRST, fenced) and knowledge.can_resolve(FIRST, "vm1")
 
 
-def test_assumption_excuses_only_a_start_on_a_silent_host_that_is_not_the_owner() -> None:
-    silent, on_1 = LOST._replace(powered=BOTH), (OLD._replace(host=1),)
-    assert follow("two", (on_1, HEALTHY), ((NEW,), silent)).unreported(silent) == {2}
-    migrated = follow("two", (on_1, HEALTHY), ((OLD,), silent))
-    restarted = follow("two", ((OLD,), HEALTHY), ((), LOST), ((NEW,), silent))
-    assert not migrated.unreported(silent) and not restarted.unreported(silent)
+@pytest.mark.parametrize("layout", ["two", "two-independent"])
+def test_silent_host_without_the_hook_excuses_any_refusal(layout: str) -> None:
+    knowledge = follow(layout, ((OLD._replace(host=1),), HEALTHY), ((), HEALTHY), ((), LOST))
+    assert not (knowledge.can_account(FIRST, LOST) or knowledge.can_vouch(FIRST, LOST))
+    assert knowledge.can_account(FIRST, LOST._replace(fenced={2: FIRST}))
+    assert knowledge.can_vouch(BOTH, HEALTHY)
 
 
 def test_oracle_rejects_a_refusal_during_an_unrelated_fault() -> None:
@@ -349,11 +377,11 @@ def test_host_in_maintenance_excuses_a_refusal_only_for_the_guests_left_on_it() 
 
 def test_nothing_excuses_a_run_that_has_migrated_to_a_reinstalled_host() -> None:
     bare = LOST._replace(powered=BOTH, unhooked=frozenset({2}))
-    knowledge = follow("two", ((OLD._replace(host=1),), HEALTHY))
+    knowledge = follow("two-hook", ((OLD._replace(host=1),), HEALTHY))
     knowledge.note_reinstallation(2)
     running = Evidence((OLD,))
     knowledge.update(running, bare, 100)
-    assert not knowledge.unreported(bare) and not knowledge.can_account(FIRST, bare)
+    assert not knowledge.can_account(FIRST, bare)
     seen = oracle.Observation(
         Mode.HOOK, Request("off", VM, VM), Answer.DONE, running, running, running,
         faults={2: "reinstalled host"}, is_healthy=False,

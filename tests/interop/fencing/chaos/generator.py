@@ -13,7 +13,7 @@ from typing import Final, TypeAlias, TypeVar
 
 from tests.interop.fencing.chaos.evidence import Evidence, File, Process
 from tests.interop.fencing.chaos.fencing_history import POWER_AGENT, STORAGE_AGENT
-from tests.interop.fencing.chaos.installation import CONFIRMATION_SECONDS, FENCED, RING
+from tests.interop.fencing.chaos.installation import FENCED, RING
 from tests.interop.fencing.chaos.knowledge import REPORT_SECONDS
 from tests.interop.fencing.chaos.layouts import Mode
 from tests.interop.fencing.chaos.site import FROM_HOSTS, WITH_AGENTS, Site
@@ -42,6 +42,7 @@ MIGRATION_OPTIONS: Final = ("--persistent", "--undefinesource", "--p2p")
 TIMEOUT_SECONDS: Final = {3: 7, 10: 1}
 """Most agents give up early to save time. The others outlast the daemons' internal timeouts."""
 STALL_SECONDS: Final = 6
+LINGER_SECONDS: Final = 10
 RACE_PROBABILITY: Final = 0.15
 REBUILD_PROBABILITY: Final = 0.12
 _Choice = TypeVar("_Choice")
@@ -233,7 +234,7 @@ class Generator:
         self._reseed()
 
     def _set_up_partly(self) -> Iterator[Step]:
-        """Start the daemons of a reinstalled host, whose hook may have to wait until the repair."""
+        """Start the daemons of a reinstalled host."""
         for n in sorted(self._site.bare & self._site.conditions().powered):
             yield from self._start_daemons([(n, each) for each in self._site.missing_daemons(n)])
 
@@ -241,13 +242,7 @@ class Generator:
         for n, daemon in daemons:
             if n in self._site.bare and daemon != "libvirtd":
                 yield HostAction("set_up", n)
-                if self._site.mode is Mode.HOOK and self._chance(0.3):
-                    yield from self._install_hook(n)
             yield HostAction("start", n, daemon)
-
-    def _install_hook(self, n: int) -> Iterator[Step]:
-        if self._site.can_manage(n):
-            yield HostAction("install_hook", n)
 
     def _guests_on(self, n: int) -> list[str]:
         running = {process.uuid for process in self._site.evidence().processes if process.host == n}
@@ -281,7 +276,7 @@ class Generator:
             yield HostAction(verb, n, str(self._random.choice(survivors)))
 
     def _linger(self) -> Iterator[Step]:
-        yield HostAction("wait", argument=str(CONFIRMATION_SECONDS))
+        yield HostAction("wait", argument=str(LINGER_SECONDS))
 
     def _restart_survivor(self) -> Iterator[Step]:
         n = self._random.choice(self._survivors())
@@ -298,9 +293,11 @@ class Generator:
         yield from self._start_daemons([(n, daemon) for daemon in started])
 
     def _power_on(self, hosts: Sequence[int]) -> Iterator[Step]:
-        # Only the hook can keep a fenced host that boots behind a partition from running guests.
-        site = self._site
-        if site.isolated and (site.mode is not Mode.HOOK or site.conditions().unhooked):
+        # An administrator has promised that a confirmed host starts nothing before it is seen, and
+        # no daemon can see that a reinstalled one has lost its hook.
+        site, conditions = self._site, self._site.conditions()
+        is_promised = site.mode is not Mode.HOOK and conditions.fenced.keys() & hosts
+        if site.isolated and (is_promised or conditions.unhooked):
             yield HostAction("heal")
         for n in hosts:
             if not site.hosts[n].is_powered:
@@ -318,8 +315,6 @@ class Generator:
         yield from self._boot(list(self._site.hosts))
         if self._chance(0.3):
             yield self._batch(self._some_guests())  # while the hosts are rejoining
-        for n in sorted(self._site.conditions().unhooked):
-            yield from self._install_hook(n)
         yield HostAction("settle")
         if self._site.history.agent != POWER_AGENT:
             yield from (HostAction("use_agent", argument=POWER_AGENT), HostAction("settle"))
@@ -484,9 +479,8 @@ class Generator:
         return GuestAction("migrate", process.uuid, process.host, name, destination, options)
 
     def _pick_host(self, hosts: Sequence[int]) -> int:
-        """Choose a host, preferably one with a fault unless that breaks the layout's assumption."""
-        weight = 0.7 if self._site.layout.is_trusting else 2
-        return self._pick({n: weight if self._site.fault_of(n) else 1 for n in hosts})
+        """Choose a host, preferably one with a fault."""
+        return self._pick({n: 2 if self._site.fault_of(n) else 1 for n in hosts})
 
     def _name_on(self, n: int, uuid: str, guest: Evidence) -> str:
         """Return the guest's name on a host, or choose one if it has none there."""
@@ -494,10 +488,7 @@ class Generator:
 
     def _new_name(self, uuid: str, besides: str = "") -> str:
         first, second = own_names(uuid)
-        may_share = self._is_cluster and (
-            self._site.is_healthy or not self._site.layout.is_trusting
-        )
-        weights = {first: 8.0, second: 2.0, SHARED_NAME: 0.4 * may_share}
+        weights = {first: 8.0, second: 2.0, SHARED_NAME: 0.4 * self._is_cluster}
         return self._pick({name: weight for name, weight in weights.items() if name != besides})
 
     # -- Requests ----------------------------------------------------------------------------------

@@ -15,8 +15,6 @@ FENCED: Final = "unisono-fenced"
 RING: Final = "unisonod"
 ARBITER: Final = 3
 """The machine that runs corosync-qnetd for two hosts."""
-CONFIRMATION_SECONDS: Final = 10
-"""The setting `confirmation_seconds`, which must not limit how long a host counts as fenced."""
 _URGENT: Final = ("nice", "-n", "-10")
 """Keeps the load of concurrent layouts from breaking a ring."""
 QNETD: Final = (*_URGENT, "sh", "-c", "mkdir /run/corosync-qnetd; exec corosync-qnetd -f -s off")
@@ -91,13 +89,11 @@ def configure(host: Machine, layout: Layout, key: bytes, history: FencingHistory
 
 def _fence_virt_conf(host: Machine, layout: Layout, sources: str) -> str:
     is_qmp = layout.mode is Mode.QMP
-    rule = f'confirmation_seconds = "{CONFIRMATION_SECONDS}";'
-    if layout.is_strict:
-        rule = 'strict = "on"; confirmation_seconds = "3600";'
+    hook = 'hook = "no";' if layout.mode is Mode.CLUSTER else ""
     return _FENCE_VIRT_CONF.format(
         backend="qmp" if is_qmp else "libvirt",
         location='path = "/run/machines";' if is_qmp else f'uri = "{URI}";',
         unknown=layout.unknown,
         address=Network.addresses(host.number)[0],
-        cluster=f"cluster {{ {sources} {rule} }}" if layout.is_cluster else "",
+        cluster=f"cluster {{ {sources} {hook} }}" if layout.is_cluster else "",
     )

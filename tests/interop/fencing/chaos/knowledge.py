@@ -1,12 +1,12 @@
 """Bounds on what any implementation could know about a guest, derived from the evidence. No I/O.
 
-The liveness rule speaks of "the guest's host", and the assumption without the hook of starts that
-a host could not report. Both depend on which hosts were in contact, and when. No fencing daemon is
-asked: hosts that have been in contact for REPORT_SECONDS are taken to have told each other all.
+The liveness rule speaks of "the guest's host", which depends on which hosts were in contact, and
+when. No fencing daemon is asked: hosts that have been in contact for REPORT_SECONDS are taken to
+have told each other all.
 """
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeAlias
 
@@ -29,13 +29,13 @@ class Conditions(NamedTuple):
     joining: Hosts = frozenset()
     """The hosts that have recovered so recently that the others may not have noticed."""
     fenced: Mapping[int, Hosts] = {}
-    """For each fenced or retired host, the hosts that were told and have had power ever since."""
+    """For each host that counts as off, the hosts that were told and have had power ever since."""
     isolated: int = 0
     changed_at: float = 0.0
     resigned: Mapping[int, Hosts] = {}
     """The same as `fenced`, for each host with the hook that has been stopped in an orderly way."""
     unhooked: Hosts = frozenset()
-    """The hosts that lack the layout's hook, because they have been reinstalled."""
+    """The hosts that have been reinstalled, and may not have proved their new hook yet."""
 
     def contacts(self, host: int) -> Hosts:
         """Return the hosts, including itself, with which a host certainly shares what it sees."""
@@ -57,10 +57,6 @@ class _View:
     """At least the hosts that it cannot rule out as the guest's host."""
     is_unsure: bool = False
     """Whether the guest, unless it runs, may have passed to any host without its knowledge."""
-    owners: set[int] = field(default_factory=set)
-    """At most the hosts on which it knows the guest to run, or to have run last."""
-    boot_ids: set[str] = field(default_factory=set)
-    """The current runs that it has heard of, wherever they have migrated since."""
     targets: set[tuple[int, str]] = field(default_factory=set)
     """The current names and UUID that it has heard of, each with its host."""
 
@@ -98,12 +94,10 @@ class Knowledge:
         if len(live) == 1 and all(conditions.contacts(n) & conditions.listening for n in live):
             self._current, self._is_seen = live, True
 
-    def update(
-        self, guest: Evidence, conditions: Conditions, now: float, *, is_request: bool = False
-    ) -> None:
+    def update(self, guest: Evidence, conditions: Conditions, now: float) -> None:
         """Take in the evidence. The caller must do so after each step."""
         if guest != self._guest:
-            self._note_change(guest, conditions, is_request=is_request)
+            self._note_change(guest, conditions)
             self._changed_at = now
         live = {item.host for item in guest.live}
         is_settled = now - max(self._changed_at, conditions.changed_at) >= REPORT_SECONDS
@@ -119,8 +113,6 @@ class Knowledge:
         self._sides = {n: side for n, side in self._sides.items() if n not in conditions.fenced}
         for n, view in self._views.items():
             view.suspects |= self._current
-            view.owners &= self._owners()
-            view.boot_ids &= self._boot_ids(self._layout.hosts)
             if n not in conditions.powered:  # it may be fenced, and lose its guests to any host
                 view.is_unsure = True
         if is_settled:
@@ -136,7 +128,8 @@ class Knowledge:
             return False
         if accounted == self._layout.hosts:
             return True
-        if self._layout.is_strict or not self._current:
+        unguarded = conditions.unhooked if self._layout.mode is Mode.HOOK else self._layout.hosts
+        if not (unguarded <= accounted and self._current):
             return False
         if not self._guest.processes and (self._is_unsure(group) or not self._is_seen):
             return False
@@ -147,12 +140,8 @@ class Knowledge:
         return self._suspects(group) <= (accounted if self._is_majority(group) else group)
 
     def can_vouch(self, group: Hosts, conditions: Conditions) -> bool:
-        """Return True if independent hosts know how the last run ended, and no other host is up."""
-        return (
-            self._is_seen
-            and len(self._current) == 1
-            and self._current | self._suspects(group) | conditions.powered <= group
-        )
+        """Return True if independent hosts know how the last run ended, and all of them reply."""
+        return self._is_seen and len(self._current) == 1 and group == self._layout.hosts
 
     def can_resolve(self, group: Hosts, target: str) -> bool:
         """Return True if the guest has this name on its own host, or in a cluster's `group`."""
@@ -165,35 +154,10 @@ class Knowledge:
             return True
         return bool(hosts) and all((n, target) in known for n in hosts)
 
-    def unreported(self, conditions: Conditions) -> Hosts:
-        """Return the hosts on which the guest was started unknown to a host that may answer."""
-        hosts: set[int] = set()
-        for n in conditions.listening:
-            contacts = conditions.contacts(n)
-            others = {item.host for item in self._guest.live} - contacts
-            hosts |= {
-                host
-                for host in others
-                if not any(self._expects(each, host, conditions) for each in contacts | {n})
-            }
-        return frozenset(hosts)
-
-    def _expects(self, n: int, host: int, conditions: Conditions) -> bool:
-        """Return True if host `n` has reason to look for the guest on `host`."""
-        view = self._views[n]
-        if host in view.owners or view.boot_ids & self._boot_ids({host}):
-            return True
-        # Independent hosts must also ask every reachable host that is known to define the guest.
-        is_defined = any(each == host for each, _ in view.targets)
-        is_reachable = conditions.isolated not in (n, host)
-        return not self._layout.is_cluster and (n == host or (is_defined and is_reachable))
-
-    def _note_change(self, guest: Evidence, conditions: Conditions, *, is_request: bool) -> None:
+    def _note_change(self, guest: Evidence, conditions: Conditions) -> None:
         remaining = {process.identity for process in guest.processes}
         left = {p.host for p in self._guest.processes if p.identity not in remaining}
         is_unseen = any(not conditions.contacts(n) for n in left & conditions.powered)
-        if self._layout.mode is Mode.QMP and not is_request:  # QEMU leaves no record of its exit
-            is_unseen = bool(left & conditions.powered)
         is_guarded = self._layout.mode is Mode.HOOK and not conditions.unhooked
         if is_unseen and not is_guarded:  # it may have migrated anywhere
             for view in self._views.values():
@@ -219,9 +183,6 @@ class Knowledge:
             self._views[n].is_unsure = is_unsure
             self._views[n].suspects = set(suspects)
             self._views[n].targets |= self._targets(group)
-        for n in group | fenced:  # a fenced host must not trust its own records when it returns
-            self._views[n].owners |= self._owners() & group
-            self._views[n].boot_ids |= self._boot_ids(group)
         if group == self._layout.hosts:
             self._images = {image.host for image in self._guest.images}
 
@@ -230,13 +191,6 @@ class Knowledge:
 
     def _suspects(self, group: Hosts) -> set[int]:
         return set.intersection(*(self._views[n].suspects for n in group))
-
-    def _owners(self) -> set[int]:
-        last = self._current if self._is_seen and len(self._current) == 1 else set()
-        return {item.host for item in self._guest.live} or last
-
-    def _boot_ids(self, hosts: Iterable[int]) -> set[str]:
-        return {p.boot_id for p in self._guest.processes if p.host in hosts} - {""}
 
     def _targets(self, hosts: Hosts) -> set[tuple[int, str]]:
         items = [item for item in self._guest.items if item.host in hosts]

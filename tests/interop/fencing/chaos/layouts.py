@@ -6,9 +6,9 @@ from typing import Final, NamedTuple
 
 class Mode(StrEnum):
     CLUSTER = "cluster"
-    """Cluster mode with libvirt, without the hook."""
+    """Cluster mode with libvirt, on hosts that have opted out of the hook."""
     HOOK = "hook"
-    """Cluster mode with libvirt and its hook."""
+    """Cluster mode with libvirt and default settings."""
     QMP = "qmp"
     """Cluster mode with the QMP backend."""
     INDEPENDENT = "independent"
@@ -21,7 +21,6 @@ class Layout(NamedTuple):
     size: int
     has_device: bool = False
     """Whether there is a quorum device. A ring of two hosts uses `two_node` otherwise."""
-    is_strict: bool = False
     unknown: str = "fail"
     """The setting `fence_virtd.unknown`."""
 
@@ -33,11 +32,6 @@ class Layout(NamedTuple):
     def is_cluster(self) -> bool:
         return self.mode is not Mode.INDEPENDENT
 
-    @property
-    def is_trusting(self) -> bool:
-        """Whether the hosts assume that no guest is started on a host that cannot report it."""
-        return self.mode is not Mode.HOOK and not self.is_strict
-
 
 LAYOUTS: Final = {
     layout.name: layout
@@ -48,7 +42,6 @@ LAYOUTS: Final = {
         Layout("device-hook", Mode.HOOK, 2, has_device=True),
         Layout("three", Mode.CLUSTER, 3),
         Layout("three-hook", Mode.HOOK, 3),
-        Layout("three-strict", Mode.CLUSTER, 3, is_strict=True),
         Layout("three-qmp", Mode.QMP, 3),
         Layout("two-independent", Mode.INDEPENDENT, 2),
         Layout("three-independent", Mode.INDEPENDENT, 3, unknown="silent"),

@@ -51,8 +51,6 @@ class Observation(NamedTuple):
     """Whether an earlier request that was given up may still start or stop the guest."""
     able_hosts: frozenset[int] = frozenset()
     """The healthy, quorate hosts that get the request and can account for the guest's host."""
-    unreported: frozenset[tuple[str, int]] = frozenset()
-    """The guests, each with a host, that were started against the assumption without the hook."""
     namesakes: frozenset[str] = frozenset()
     """The other guests that have ever had the name in the request."""
     heir: str = ""
@@ -69,11 +67,10 @@ def judge(seen: Observation) -> Iterator[Violation]:
     is_off = request.operation == "off" or seen.answer is Answer.IS_OFF
     if is_off or request.operation == "reboot":
         for uuid in sorted(uuids):
-            survivors = [s for s in _survivors(seen, uuid) if (uuid, s.host) not in seen.unreported]
-            for survivor in survivors[:1]:
+            for survivor in _survivors(seen, uuid)[:1]:
                 yield Violation(FALSE_OFF if is_off else NOT_REBOOTED, _explain(seen, survivor))
     is_clear = uuids == {request.uuid} and not (seen.namesakes and _is_ambiguous(seen))
-    if is_clear and not (is_off or seen.is_disturbed or breaks_assumption(seen)):
+    if is_clear and not (is_off or seen.is_disturbed):
         yield from _judge_running(seen)
 
 
@@ -98,10 +95,6 @@ def judge_bystander(before: Evidence, after: Evidence) -> Iterator[Violation]:
         yield Violation(BYSTANDER, "process")
     if before.images != after.images:
         yield Violation(BYSTANDER, "saved image")
-
-
-def breaks_assumption(seen: Observation) -> bool:
-    return any(uuid == seen.request.uuid for uuid, _ in seen.unreported)
 
 
 def must_succeed(seen: Observation) -> bool:

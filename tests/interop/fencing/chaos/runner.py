@@ -25,7 +25,6 @@ from tests.interop.fencing.chaos.oracle import (
     NOT_SERVED,
     Observation,
     Violation,
-    breaks_assumption,
     judge,
     judge_bystander,
     may_touch,
@@ -44,6 +43,7 @@ from tests.interop.fencing.chaos.steps import (
     encode_step,
 )
 from tests.rigs.namespaces.machine import CommandFailed, eventually
+from unisono.fencing.core.hook_script import HOOK_PATH
 
 PATIENT_SECONDS: Final = 30
 """The agent's timeout for a request that must succeed, which is also its default."""
@@ -102,8 +102,6 @@ class Summary:
     required_during_faults: int = 0
     repeated: int = 0
     """Number of required requests that were sent again while the hosts recovered."""
-    unreported: int = 0
-    """Number of requests for a guest that had been started against the assumption."""
     races: int = 0
     seconds: int = 0
     answers: Counter[str] = field(default_factory=Counter)
@@ -209,7 +207,7 @@ class Runner:
             self._act_on_guest(step)
         else:
             subjects = self._act_on_host(step)
-        self._update_histories(subjects, is_request=isinstance(step, Batch))
+        self._update_histories(subjects)
         self._await_autostarts()
         for host in self._site.hosts.values():
             for daemon in host.reap():  # it would otherwise pass for an injected fault
@@ -236,7 +234,7 @@ class Runner:
         if (action.verb, action.argument) == ("start", "libvirtd"):
             due = due_autostarts(site.hosts[n])
         self._act(action)
-        if due and site.mode is Mode.HOOK and n not in site.conditions().unhooked:
+        if due and site.hosts[n].disk(HOOK_PATH).exists():
             for uuid in due - {process.uuid for process in processes_on(site.hosts[n])}:
                 self._autostarts[uuid].note_refusal(n)
                 self._histories[uuid].was_refused = True
@@ -283,7 +281,7 @@ class Runner:
                 self._histories[uuid].steps.append(action)
 
     def _judge_refusal(self, action: HostAction | GuestAction, error: str) -> None:
-        if action.verb in ("settle", "detect", "fence", "fence_storage", "install_hook"):
+        if action.verb in ("settle", "detect", "fence", "fence_storage"):
             self._violate(Violation("no recovery"), error)
         elif action.verb in ("confirm", "retire"):
             self._violate(Violation(NOT_SERVED, action.verb), error)
@@ -337,7 +335,7 @@ class Runner:
     def _is_disturbed(self, uuid: str) -> bool:
         return time.monotonic() < self._histories[uuid].disturbed_until
 
-    def _update_histories(self, subjects: Set[str], *, is_request: bool = False) -> None:
+    def _update_histories(self, subjects: Set[str]) -> None:
         """Take in the evidence after a step that may have started the guests in `subjects`."""
         site, evidence, conditions = self._site, self._site.evidence(), self._site.conditions()
         is_blackout = not any(host.is_responsive(FENCED) for host in site.hosts.values())
@@ -357,7 +355,7 @@ class Runner:
             if site.is_healthy:
                 autostart.expire(now)
             history.update(guest, now, is_healthy=site.is_healthy)
-            self._knowledge[uuid].update(guest, conditions, now, is_request=is_request)
+            self._knowledge[uuid].update(guest, conditions, now)
             for n in autostart.pending:
                 self._knowledge[uuid].note_attempt(n, now)
             if is_blackout or autostart.pending - history.last_hosts:
@@ -402,7 +400,6 @@ class Runner:
             able_hosts=self._able_hosts(request, before.of(request.uuid), namesakes),
             namesakes=namesakes,
             heir=self._heirs.get(request.target, ""),
-            unreported=self._unreported(request),
         )  # fmt: skip
         with ThreadPoolExecutor(1) as thread:
             if request.migration is not None:
@@ -438,15 +435,6 @@ class Runner:
                 return group
         return frozenset()
 
-    def _unreported(self, request: Request) -> frozenset[tuple[str, int]]:
-        if not self._site.layout.is_trusting:
-            return frozenset()
-        conditions, migration = self._site.conditions(), request.migration
-        found = {(uuid, n) for uuid in UUIDS for n in self._knowledge[uuid].unreported(conditions)}
-        if migration is not None and (request.uuid, migration.host) in found:
-            found.add((request.uuid, migration.destination))
-        return frozenset(found)
-
     def _must_see_arrival(self, migration: GuestAction) -> bool:
         """Return True if the destination's QEMU must go even before it has the guest's memory.
 
@@ -454,7 +442,7 @@ class Runner:
         """
         site = self._site
         is_reporting = migration.host in site.conditions().contacts(migration.destination)
-        is_trusted = site.layout.is_trusting or migration.destination in site.conditions().unhooked
+        is_trusted = migration.destination in site.conditions().unhooked
         return site.mode in (Mode.CLUSTER, Mode.HOOK) and (is_reporting or not is_trusted)
 
     def _send(self, seen: Observation) -> Answer:
@@ -502,7 +490,6 @@ class Runner:
         if any(seen.faults.values()):
             summary.during_faults += 1
             summary.required_during_faults += must_succeed(seen)
-        summary.unreported += breaks_assumption(seen)
         summary.races += request.migration is not None
         summary.agents[request.agent] += 1
         health = "healthy" if seen.is_healthy else "faulty"

@@ -30,8 +30,6 @@ RECOVERY_SECONDS: Final = 15
 """Time that the daemons get to reconnect and rejoin after the ring has followed a change."""
 POLL_SECONDS: Final = 4
 """Time that the daemons get to read a fencing history."""
-_ENDED_IF_STRICT: Final = {FENCED: ("confirm",), RING: ("confirm", "fence")}
-"""The confirmations that a daemon's return ends under the strict rule."""
 _TCP_LISTENER: Final = ":04CD 00000000:0000 0A"
 """How /proc/net/tcp shows a socket that listens on port 1229."""
 
@@ -58,8 +56,6 @@ class Site:
         self._groups: tuple[Hosts, ...] = ()
         self._joined_at: dict[int, float] = {}
         self._fenced: dict[int, Hosts] = {}
-        self._verbs: dict[int, str] = {}
-        """The action by which each host was last fenced."""
         self._changed_at = 0.0
         self._unisono = str(programs / "unisono")
         self._key = os.urandom(4096)
@@ -86,8 +82,6 @@ class Site:
         """Start all hosts and daemons for the first time."""
         for n, host in self.hosts.items():
             self.power_on(HostAction("power_on", n))
-            if self.mode is Mode.HOOK:
-                self.install_hook(HostAction("install_hook", n))
             for daemon in host.daemons:
                 self.start(HostAction("start", n, daemon))
         self.settle(HostAction("settle"))
@@ -108,7 +102,7 @@ class Site:
     def _witnesses(self, action: HostAction) -> Hosts:
         """Return the hosts that must learn from an orderly stop that a host starts no guests."""
         is_orderly = action.verb == "leave" or (action.verb, action.argument) == ("stop", FENCED)
-        if not is_orderly or self.mode is not Mode.HOOK or self.is_recovering:
+        if not is_orderly or self.mode is not Mode.HOOK or self.is_recovering or self._unhooked:
             return frozenset()
         return self.conditions().contacts(action.host) - {action.host}
 
@@ -210,9 +204,6 @@ class Site:
         host = self.hosts[action.host]
         if action.argument != "libvirtd":
             self._resigned.pop(action.host, None)
-        if self.layout.is_strict and not host.is_responsive(action.argument):
-            ended = _ENDED_IF_STRICT.get(action.argument, ())
-            self._fenced = {n: x for n, x in self._fenced.items() if self._verbs[n] not in ended}
         host.start(action.argument)
         if action.argument == "libvirtd":  # it serves clients once autostart has finished
             assert eventually(lambda: _succeeds(host, "virsh", "-c", URI, "list"))
@@ -265,22 +256,19 @@ class Site:
         installation.configure(self.hosts[action.host], self.layout, self._key, self.history)
         self.bare.discard(action.host)
 
-    def install_hook(self, action: HostAction) -> None:
-        self.hosts[action.host].check(self._unisono, "fence", "hook", "install")
-        self._unhooked.discard(action.host)
-
     def fence(self, action: HostAction) -> None:
         """Cut a host's power and record that, by a clock that is off by the argument's seconds.
 
         An entry with a wrong date need not count, but must not affect any later loss of the host.
+        Nor does any entry clear a host without the hook, since `confirmation_seconds` is unset.
         """
         self.power_off(action)
         self.history.record(action.host, float(action.argument or 0))
         self.detect(action)
         time.sleep(POLL_SECONDS)
-        if not action.argument and self.history.agent == POWER_AGENT:
+        is_guarded = self.mode is Mode.HOOK and action.host not in self._unhooked
+        if is_guarded and not action.argument and self.history.agent == POWER_AGENT:
             self._fenced[action.host] = frozenset().union(*self._groups)
-            self._verbs[action.host] = action.verb
 
     def use_agent(self, action: HostAction) -> None:
         self.history.use_agent(action.argument)
@@ -305,7 +293,6 @@ class Site:
                 survivor.check(*argv)
                 break
         self._fenced[action.host] = self.conditions().contacts(survivor.number) | {survivor.number}
-        self._verbs[action.host] = action.verb
 
     retire = confirm
 
@@ -355,6 +342,7 @@ class Site:
                 lambda n=n: self._is_serving(n), interval=0.3
             ):
                 raise CommandFailed(f"host{n} does not serve requests after all faults have ended")
+        self._unhooked.clear()
         self._joined_at = dict.fromkeys(self.hosts, 0.0)
         self._changed_at = time.monotonic()
         self.is_healthy = True
