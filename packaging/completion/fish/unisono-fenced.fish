@@ -65,6 +65,7 @@ complete -c unisono-fenced -n _shtab_unisono_fenced_using -s w -d 'ignored: the 
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -s l -d 'list the available listener and backend types'
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -s t -d 'check the configuration and exit'
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -l protect-keys -d 'like -t, but also make the key files private'
+complete -c unisono-fenced -n _shtab_unisono_fenced_using -l install-hook -d 'like -t, but also install the libvirt hook that cluster mode needs'
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -l no-listeners -d 'accept no requests from agents; used by `unisono fence hook remove`'
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -s v -d 'print the version and exit'
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -s c -d 'write a configuration file and a key'

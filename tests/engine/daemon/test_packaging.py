@@ -215,16 +215,15 @@ def test_template_differs_from_the_fenced_unit_only_in_its_paths():
         lines = (PACKAGING / "systemd" / name).read_text().splitlines()
         return [line for line in lines if not line.startswith(("#", "Description="))]
 
-    config = "-f /etc/fence_virt.d/%i.conf"
+    config, instance = "-f /etc/fence_virt.d/%i.conf", "--instance /var/lib/unisono-fenced-%i"
     pairs = zip(read("unisono-fenced.service"), read("unisono-fenced@.service"), strict=True)
     assert [ours for main, ours in pairs if main != ours] == [
         "ConditionPathExists=/etc/fence_virt.d/%i.conf",
-        f"ExecStartPre=-+unisono-fenced --protect-keys {config}",
-        f"ExecStart=unisono-fenced -F {config} --instance /var/lib/unisono-fenced-%i",
+        f"ExecStartPre=-+unisono-fenced --protect-keys --install-hook {config} {instance}",
+        f"ExecStart=unisono-fenced -F {config} {instance}",
         f"ExecReload=unisono-fenced -t {config}",
         "StateDirectory=unisono-fenced-%i",
         "StateDirectoryMode=0755",
-        "RuntimeDirectory=unisono-fenced unisono-fenced@%i",
     ]
 
 

@@ -14,13 +14,16 @@ import pytest
 from tests.support.descriptors import descriptors_left
 from unisono._base.control import make_header
 from unisono._base.ids import Nanos
+from unisono.fencing import hook_file
 from unisono.fencing.commands import hook
 from unisono.fencing.commands.command import run
+from unisono.fencing.core import hook_script
 from unisono.fencing.core.cluster import Cluster
+from unisono.fencing.core.configuration import load
 from unisono.fencing.core.decision import PowerState
 from unisono.fencing.core.hook_script import render_hook
 from unisono.fencing.core.records import MachineRecord
-from unisono.fencing.daemon import cluster_mode, reachability
+from unisono.fencing.daemon import main, reachability
 from unisono.fencing.daemon.hook import HookMonitor
 from unisono.fencing.daemon.hypervisors.hypervisor import NullHypervisor
 from unisono.fencing.daemon.local_backend import LocalBackend
@@ -29,10 +32,27 @@ from unisono.fencing.daemon.owners_file import FILE_NAME, OwnersFile, StateDirec
 from unisono.fencing.daemon.reachability import is_reachable
 
 UUID = "6695eb01-f6a4-8304-79aa-97f2502e193f"
+LOCAL = 'libvirt { uri = "qemu:///system"; }'
+
+
+def configure(backend: str = LOCAL, cluster: str = "cluster { }") -> str:
+    return f"""
+    fence_virtd {{ listener = "tcp"; backend = "{backend.partition(" ")[0]}"; insecure = "yes"; }}
+    listeners {{ tcp {{ hash = "none"; auth = "none"; }} }}
+    backends {{ {backend} }}
+    {cluster}"""
+
+
+@pytest.fixture
+def hooks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """A directory that stands for libvirt's."""
+    monkeypatch.setattr(hook_file, "HOOK", tmp_path / "qemu.d" / "hook")
+    monkeypatch.setattr(hook_file, "LIBVIRT_DAEMONS", ())
+    return tmp_path / "qemu.d"
 
 
 def call_hook(
-    directory: Path, operation: str, python: str = sys.executable, package: Path = hook.PACKAGE
+    directory: Path, operation: str, python: str = sys.executable, package: Path = hook_file.PACKAGE
 ) -> "subprocess.CompletedProcess[str]":
     script = directory / "hook"
     script.write_text(
@@ -66,20 +86,83 @@ def test_hook_obeys_the_daemon(tmp_path: Path, reply: bytes, status: int) -> Non
 
 
 @pytest.mark.parametrize("python", [sys.executable, "/deleted/venv/bin/python"])
-def test_orphaned_hook_admits_vms_and_warns_if_hosts_rely_on_it(
-    tmp_path: Path, python: str
+def test_orphaned_hook_admits_vms_only_if_no_host_relies_on_it(tmp_path: Path, python: str) -> None:
+    result = call_hook(tmp_path, "prepare", python, tmp_path / "deleted")
+    assert result.returncode == 1
+    assert "`unisono fence hook remove`" in result.stderr
+    assert result.stderr.endswith(f"delete {tmp_path}/hook\n")
+    (tmp_path / "unused").touch()
+    assert call_hook(tmp_path, "prepare", python, tmp_path / "deleted").returncode == 0
+
+
+def test_hook_notes_a_one_time_autostart_before_it_refuses(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for is_relied_on in (True, False):
-        result = call_hook(tmp_path, "prepare", python, tmp_path / "deleted")
-        assert (result.returncode, "Unisono is gone" in result.stderr) == (0, is_relied_on)
-        (tmp_path / "unused").touch()
+    monkeypatch.setattr(hook_script, "AUTOSTART_LINKS", tmp_path)
+    monkeypatch.setattr(hook_script, "AUTOSTART_ONCE_MARKS", marks := tmp_path / "marks")
+    assert (call_hook(tmp_path, "prepare").returncode, marks.exists()) == (1, False)
+    (tmp_path / "web 1.xml.once").symlink_to("definition")
+    assert (call_hook(tmp_path, "prepare").returncode, os.listdir(marks)) == (1, ["web 1"])
+
+
+@pytest.mark.parametrize(
+    ("backend", "cluster", "is_installed"),
+    [
+        (LOCAL, "cluster { }", True),
+        ('cpg { uri = "qemu:///system"; }', "", True),
+        ('libvirt { uri = "qemu+unix:///system"; }', 'cluster { strict = "off"; }', True),
+        (LOCAL, "", False),
+        (LOCAL, 'cluster { hook = "no"; }', False),
+        ('libvirt { uri = "qemu+ssh://kvm2/system"; }', "cluster { }", False),
+        ('libvirt { uri = "qemu:///session"; }', "cluster { }", False),
+        ('cpg { uri = "qemu:///system"; uri1 = "lxc:///system"; }', "", False),
+        ('qmp { path = "/run/machines"; }', "cluster { }", False),
+    ],
+)
+def test_cluster_mode_installs_the_hook_for_a_local_libvirtd(
+    tmp_path: Path, hooks: Path, backend: str, cluster: str, is_installed: bool
+) -> None:
+    settings = load(configure(backend, cluster), "x").settings
+    assert hook_file.prepare_hook(settings, tmp_path) == ""
+    assert hooks.exists() == is_installed
+
+
+def test_only_install_hook_writes_it_and_both_options_state_the_price(
+    tmp_path: Path, hooks: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    pytest.importorskip("libvirt", reason="make setup, as root; not installed: libvirt-python")
+    (key := tmp_path / "key").touch(0o600)
+    key.write_bytes(os.urandom(256))
+    (path := tmp_path / "a.conf").write_text(
+        configure(cluster=f'cluster {{ key_file = "{key}"; }}')
+    )
+    for option in ("-t", "--install-hook"):
+        assert main.main([option, "-f", str(path), "--instance", str(tmp_path)]) == 0
+        assert "only while unisono-fenced runs and has quorum" in capsys.readouterr().out
+        assert hook_file.locate_hook(tmp_path).exists() == (option != "-t")
+
+
+@pytest.mark.usefixtures("hooks")
+def test_opting_out_deletes_the_hook_only_once_no_host_relies_on_it(tmp_path: Path) -> None:
+    path, unused = hook_file.locate_hook(tmp_path), tmp_path / "hook-unused"
+    hook_file.write_hook(tmp_path)
+    unused.unlink()  # as a daemon does before it announces the hook
+    settings = load(configure(cluster='cluster { hook = "no"; }'), "x").settings
+    assert (hook_file.prepare_hook(settings, tmp_path), path.exists()) == ("", True)
+    unused.touch()
+    assert (hook_file.prepare_hook(settings, tmp_path), path.exists()) == ("", False)
+
+
+def test_hook_that_cannot_be_written_is_reported(tmp_path: Path, hooks: Path) -> None:
+    hooks.touch()
+    assert "cannot update" in hook_file.prepare_hook(load(configure(), "x").settings, tmp_path)
 
 
 def test_hook_that_no_daemon_has_used_is_removed_without_the_cluster(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(hook, "HOOK", tmp_path / "hook")
-    monkeypatch.setattr(hook, "LIBVIRT_DAEMONS", ())
+    monkeypatch.setattr(hook_file, "HOOK", tmp_path / "hook")
+    monkeypatch.setattr(hook_file, "LIBVIRT_DAEMONS", ())
     assert hook.install(tmp_path).is_installed
     assert not hook.remove(tmp_path, is_forced=False).is_installed
 
@@ -97,51 +180,37 @@ async def test_hook_is_never_both_active_and_marked_as_unused(
     unused.rmdir()
     unused.touch()
     await monitor.verify()
-    await monitor.mark_unused()
-    assert (bool(monitor.active_version()), unused.exists()) == (True, False)
-    monitor.release()
-    await monitor.mark_unused()
-    await monitor.verify()
     monitor.close()
-    assert (bool(monitor.active_version()), unused.exists()) == (False, True)
+    assert (bool(monitor.active_version()), unused.exists()) == (True, False)
 
 
-def test_stop_is_final_unless_the_hook_can_be_withdrawn_later(
+async def test_unwanted_hook_is_never_active_and_admits_vms_once_it_is_disabled(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def is_final(**values: object) -> bool:
-        for name, value in values.items():
-            monkeypatch.setattr(cluster_mode, name, value)
-        return asyncio.run(cluster_mode.is_final_stop())
-
-    assert not is_final(UNITS_DIRECTORY=tmp_path, SYSTEM_STATE_SECONDS_MAX=None)
-    monkeypatch.setenv("RUNTIME_DIRECTORY", "/run/unisono-fenced")
-    assert is_final(SYSTEM_STATE=["echo", "stopping"], DEBIAN_DIRECTORY=tmp_path)
-    (tmp_path / "multi-user.target.wants").mkdir()
-    (tmp_path / "multi-user.target.wants" / "unisono-fenced.service").touch()
-    assert not is_final()
-    monkeypatch.setenv("RUNTIME_DIRECTORY", "/run/unisono-fenced:/run/unisono-fenced@db")
-    assert is_final()
-    (tmp_path / "multi-user.target.wants" / "unisono-fenced@db.service").touch()
-    assert not is_final()
-    assert is_final(SYSTEM_STATE=["/nonexistent"])
-    assert is_final(SYSTEM_STATE=["echo", "running"])
-    assert not is_final(DEBIAN_DIRECTORY=Path("/"))
-    assert is_final(__file__=str(tmp_path / "deleted"))
+    monkeypatch.setattr("unisono.fencing.daemon.hook._probe", lambda uri, count: "")
+    (path := tmp_path / "read-only").mkdir()  # the daemon cannot delete it
+    monitor = HookMonitor(print, tmp_path / "unused", path, is_wanted=False)
+    monitor.backends = [("libvirt", "")]
+    await monitor.verify()
+    assert (monitor.active_version(), call_hook(tmp_path, "prepare").returncode) == (None, 1)
+    await monitor.disable()
+    await monitor.verify()
+    monitor.close()
+    assert (monitor.is_installed, call_hook(tmp_path, "prepare").returncode) == (False, 0)
 
 
 def test_hook_status_ignores_keys_of_a_later_release(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     reply = {"is_active": True, "problem": "", "added": 1}
-    monkeypatch.setattr(hook, "HOOK", tmp_path)
+    monkeypatch.setattr(hook_file, "HOOK", tmp_path)
     monkeypatch.setattr(hook, "send_command", lambda *_: reply)
     assert hook.status(None).is_active
 
 
 def test_each_daemon_has_a_hook_of_its_own(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(hook, "HOOK", tmp_path / "qemu.d" / "hook")
-    monkeypatch.setattr(hook, "LIBVIRT_DAEMONS", ())
+    monkeypatch.setattr(hook_file, "HOOK", tmp_path / "qemu.d" / "hook")
+    monkeypatch.setattr(hook_file, "LIBVIRT_DAEMONS", ())
     (tmp_path / "link").symlink_to("web")
     for name in ("web", "db"):
         hook.install(tmp_path / name)
@@ -155,8 +224,8 @@ def test_each_daemon_has_a_hook_of_its_own(tmp_path: Path, monkeypatch: pytest.M
 def test_hook_is_not_removed_behind_the_clusters_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(hook, "HOOK", tmp_path / "qemu.d" / "hook")
-    monkeypatch.setattr(hook, "LIBVIRT_DAEMONS", ())
+    monkeypatch.setattr(hook_file, "HOOK", tmp_path / "qemu.d" / "hook")
+    monkeypatch.setattr(hook_file, "LIBVIRT_DAEMONS", ())
     instance = ["--instance", str(tmp_path)]
     assert run(["hook", "install", *instance]) == 0
     (path,) = (tmp_path / "qemu.d").iterdir()

@@ -57,7 +57,6 @@ def test_each_guest_cluster_fences_through_its_own_daemons(site: TwoHypervisors)
     first, second = start_both(site, CLUSTER)
     for host in site.hosts:
         for instance in ("", INSTANCE):
-            shell(host, f"unisono fence hook install {instance}")
             site.wait_for(host, f"unisono fence hook status {instance}")
     for options in (f"-k {KEY}", "-a 225.0.1.12 -p 1230"):
         shell(observer, f"! fence_xvm {options} -o off -n web1 -t 3")

@@ -17,7 +17,6 @@ from tests.interop.fencing.two_hypervisors import (
     succeeds,
 )
 from tests.interop.requirements import skip_without
-from tests.rigs.namespaces.ring import BIN
 from unisono.fencing.core.hook_script import HOOK_PATH
 
 pytestmark = pytest.mark.slow
@@ -26,7 +25,7 @@ GUIDE = "fence-virtual-machines.md"
 ROOT = Path(__file__).parents[3]
 QEMU_PID = "pgrep -f 'guest=[w]eb1,'"
 IS_FENCED = "stonith_admin --history {} --verbose --output-as=xml | grep 'status=.success'"
-STRICT_CONFIRMATION_SECONDS = 60
+STAY_OFF_SECONDS = 60
 
 
 @pytest.fixture
@@ -74,7 +73,7 @@ def test_pacemaker_fences_guests_of_both_hosts_after_one_dies(
     assert source == "agent" or succeeds(site.one, IS_FENCED.format("host2"))
     assert shell(site.one, QEMU_PID) == web1
 
-    time.sleep(STRICT_CONFIRMATION_SECONDS)  # the host must stay fenced
+    time.sleep(STAY_OFF_SECONDS)  # the host must stay fenced
     site.kill(4)
     site.wait_for(site.observer, IS_FENCED.format("host4"))
     assert web1 not in shell(site.one, QEMU_PID).split()
@@ -124,57 +123,65 @@ def test_unfenceable_guest_is_reported_without_disabling_the_device(site: TwoHyp
 
 
 @pytest.mark.timeout(600)
-def test_vms_start_after_each_way_of_leaving_and_the_peer_knows(site: TwoHypervisors) -> None:
+def test_vms_start_without_the_daemon_only_once_the_peer_knows(site: TwoHypervisors) -> None:
     two, prerm = site.two, f"sh {ROOT}/debian/unisono.prerm"
     site.start_fencing()
     shell(two, "virsh destroy web2")
 
-    def install_hook() -> None:
-        shell(two, "unisono fence hook install")
-        site.wait_until(lambda: site.cluster_status()["hosts_guarded"], "the hook is active")
+    def await_guarded(count: int) -> None:
+        site.wait_until(lambda: site.cluster_status()["hosts_guarded"] == count, f"{count} hooks")
+
+    def start_daemon() -> None:
+        two.start(FENCED)
+        site.wait_for(two, "unisono fence hook status")
+        await_guarded(2)
+
+    def check_that_web2_is_refused(advice: str) -> None:
+        assert advice in shell(two, "! virsh start web2")
+        assert site.cluster_status()["hosts_guarded"] == 2
 
     def check_that_web2_starts() -> None:
         shell(two, "virsh start web2")
         two.stop("fence_virtd", signal.SIGKILL)
-        assert not site.cluster_status()["hosts_guarded"]
+        assert site.cluster_status()["hosts_guarded"] == 1
         assert "OFF" not in shell(site.observer, "fence_xvm -o status -n web2 -t 3 || true")
         shell(two, "virsh destroy web2")
 
-    install_hook()
+    await_guarded(2)
     two.stop(FENCED, signal.SIGTERM)
-    assert "may not run on this host" in shell(two, "! virsh start web2")
-    assert site.cluster_status()["hosts_guarded"]
+    check_that_web2_is_refused("unisono-fenced is not running")
+    shell(two, f"mount -t tmpfs empty {ROOT}/src")  # as after `pip uninstall`
+    check_that_web2_is_refused("Unisono is gone")
+    shell(two, f"umount {ROOT}/src")
     two.start("fence_virtd")
     check_that_web2_starts()
 
-    # A disabled service stops, and then the files are deleted, as after an installation with pip.
-    service = ("env", "RUNTIME_DIRECTORY=/run/unisono-fenced", str(BIN / FENCED), "-F")
-    daemon = two.spawn(FENCED, service)
-    install_hook()
-    two.terminate(daemon, signal.SIGTERM)
-    shell(two, f"mount -t tmpfs empty {ROOT}/src")
-    check_that_web2_starts()
-    shell(two, f"umount {ROOT}/src")
-
-    two.start(FENCED)
-    install_hook()
+    start_daemon()
     two.stop(FENCED, signal.SIGKILL)
-    two.stop("unisonod", signal.SIGTERM)
     shell(two, f"{prerm} upgrade")
     assert two.path(HOOK_PATH).exists()
-    assert "could not be told" in shell(two, f"{prerm} remove")
-    shell(two, "virsh start web2 && virsh destroy web2")
-
-    two.start("unisonod")
-    two.start(FENCED)
-    site.wait_until(lambda: not site.cluster_status()["hosts_guarded"], "the peer has been told")
-    install_hook()
-    two.stop(FENCED, signal.SIGKILL)
     shell(two, f"{prerm} remove")
     check_that_web2_starts()
 
-    two.start(FENCED)
-    install_hook()
+    start_daemon()
     shell(two, f"{prerm} remove")
     two.stop(FENCED, signal.SIGTERM)
     check_that_web2_starts()
+
+    start_daemon()
+    two.stop(FENCED, signal.SIGKILL)
+    shell(two, """sed -i 's/cluster {/& hook = "no";/' /etc/fence_virt.conf""")
+    two.start(FENCED)
+    site.wait_until(lambda: not two.path(HOOK_PATH).exists(), "the hook is withdrawn")
+    two.stop(FENCED, signal.SIGKILL)
+    check_that_web2_starts()
+
+    shell(two, """sed -i 's/ hook = "no";//' /etc/fence_virt.conf""")
+    start_daemon()
+    two.stop(FENCED, signal.SIGKILL)
+    two.stop("unisonod", signal.SIGTERM)
+    assert "may still rely on the hook" in shell(two, f"{prerm} remove")
+    two.start("fence_virtd")
+    check_that_web2_is_refused("`unisono fence hook remove --yes`")
+    assert "could not be told" in shell(two, "unisono fence hook remove --yes")
+    shell(two, "virsh start web2")

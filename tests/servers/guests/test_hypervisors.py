@@ -60,7 +60,6 @@ def set_up(lab: GuestPair) -> None:
         guest.run(script)
     for guest in lab.guests:
         wait_for(lab, guest, "virsh define /root/web.xml", "defined")
-        guest.run("unisono fence hook install || true")
     for guest in lab.guests:
         wait_for_log(lab, guest, "the libvirt hook is active")
     lab.two.run(f"virsh autostart web; {ENABLE} pacemaker")

@@ -2,7 +2,6 @@
 
 import fcntl
 import os
-import signal
 import subprocess
 import sys
 import time
@@ -12,21 +11,21 @@ from tempfile import TemporaryFile
 from typing import Final, NamedTuple
 
 from unisono._os.linux.control_client import ControlError, NotRunning
-from unisono._os.linux.files import write_atomically
 from unisono.fencing.commands.confirm import send_command
-from unisono.fencing.core.hook_script import HOOK_PATH, render_hook
-from unisono.fencing.paths import fenced_control_path, fenced_suffix, unused_hook_path
+from unisono.fencing.hook_file import delete_hook, locate_hook, reload_libvirt, write_hook
+from unisono.fencing.paths import fenced_control_path, unused_hook_path
 
 OPERATIONS: Final = ("install", "remove", "status")
-HOOK: Final = Path(HOOK_PATH)
-LIBVIRT_DAEMONS: Final = ("libvirtd", "virtqemud")
 RELOAD_SECONDS: Final = 0.5
 """Time that libvirtd gets to find the hook before each test."""
 TESTS_MAX: Final = 4
-PACKAGE: Final = Path(__file__).absolute().parents[2] / "__init__.py"
 DAEMON: Final = (sys.executable, "-m", "unisono.fencing.daemon", "-F", "--no-listeners")
 DAEMON_SECONDS_MAX: Final = 20.0
 """Time that a temporary daemon gets to reach the other hosts, and then to exit."""
+NOT_INSTALLED: Final = (
+    "The libvirt hook is not installed. With a local qemu:///system, cluster mode installs it at "
+    'each start, unless cluster.hook = "no".'
+)
 UNTOLD: Final = (
     "Warning: the other hosts could not be told ({}). If they still run unisono-fenced, they may "
     "report a VM that starts here as off, until this host's daemon has joined them again."
@@ -43,20 +42,15 @@ class HookState(NamedTuple):
     def describe(self) -> str:
         """Return the state as a sentence."""
         if not self.is_installed:
-            return "The libvirt hook is not installed."
+            return NOT_INSTALLED
         if self.is_active:
             return "The libvirt hook is active: VMs start here only if the cluster knows of them."
         return f"The libvirt hook is installed, but not active yet: {self.problem}"
 
 
-def _locate(directory: Path | None) -> Path:
-    """Return a daemon's hook. libvirt calls all of them, and each one can refuse a VM."""
-    return HOOK.with_name(HOOK.name + fenced_suffix(directory))
-
-
 def status(directory: Path | None) -> HookState:
     """Ask the daemon whether libvirtd calls the hook."""
-    path = _locate(directory)
+    path = locate_hook(directory)
     if not path.exists():
         return HookState(False, False, "it is not installed")
     try:
@@ -68,21 +62,12 @@ def status(directory: Path | None) -> HookState:
 
 def install(directory: Path | None) -> HookState:
     """Write the hook and make libvirtd load it; raise ControlError on failure."""
-    directory = directory and directory.absolute()
-    path = _locate(directory)
-    socket = fenced_control_path(directory)
-    unused = unused_hook_path(socket)
-    text = render_hook(sys.executable, socket, unused=unused, package=PACKAGE, instance=directory)
-    with suppress(OSError):  # without the file, removing the hook needs the cluster
-        if not (path.exists() or socket.exists()):
-            unused.parent.mkdir(mode=0o700, exist_ok=True)
-            unused.touch(0o600)
     try:
-        path.parent.mkdir(parents=True, exist_ok=True)
-        write_atomically(path, text.encode(), mode=0o755)
+        write_hook(directory)
     except OSError as reason:
-        raise ControlError(f"cannot write {path}: {reason.strerror}; run this as root") from reason
-    if _reload_libvirt() and socket.exists():
+        text = f"cannot write {locate_hook(directory)}: {reason.strerror}; run this as root"
+        raise ControlError(text) from reason
+    if reload_libvirt() and fenced_control_path(directory).exists():
         for _ in range(TESTS_MAX - 1):
             time.sleep(RELOAD_SECONDS)
             if (state := status(directory)).is_active:
@@ -92,7 +77,7 @@ def install(directory: Path | None) -> HookState:
 
 def remove(directory: Path | None, *, is_forced: bool) -> HookState:
     """Tell the cluster and then delete the hook; raise ControlError on failure."""
-    path = _locate(directory)
+    path = locate_hook(directory)
     try:
         if path.exists():
             _remove(directory, is_forced=is_forced)
@@ -102,7 +87,7 @@ def remove(directory: Path | None, *, is_forced: bool) -> HookState:
 
 
 def _remove(directory: Path | None, *, is_forced: bool) -> None:
-    path = _locate(directory)
+    path = locate_hook(directory)
     socket = fenced_control_path(directory)
     with suppress(FileExistsError):
         socket.parent.mkdir(mode=0o755)
@@ -120,9 +105,7 @@ def _remove(directory: Path | None, *, is_forced: bool) -> None:
                     "`unisono fence retire` on one that does, run `unisono fence hook remove --yes`"
                 ) from reason
             print(UNTOLD.format(reason), file=sys.stderr)
-        path.unlink(missing_ok=True)
-        with suppress(OSError):
-            unused_hook_path(socket).unlink()
+        delete_hook(directory)
 
 
 def _release(directory: Path | None) -> None:
@@ -164,14 +147,3 @@ def _release_with_temporary_daemon() -> None:
         log.seek(0)
         error = log.read().strip().rpartition("\n")[2]
     raise ControlError(f"unisono-fenced does not start: {error}")
-
-
-def _reload_libvirt() -> bool:
-    """Send SIGHUP to libvirt's QEMU daemon; return False if none is running."""
-    for name in LIBVIRT_DAEMONS:
-        with suppress(OSError, ValueError):
-            pid = int(Path(f"/run/{name}.pid").read_text())
-            if Path(f"/proc/{pid}/comm").read_text().strip() == name:
-                os.kill(pid, signal.SIGHUP)
-                return True
-    return False

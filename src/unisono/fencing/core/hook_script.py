@@ -5,12 +5,14 @@ migration, and aborts it if the hook fails. All other operations succeed at once
 `reconnect`, whose failure would make libvirtd kill a running VM. The hook uses only the standard
 library, so that it starts quickly, and it never waits for libvirt, which is waiting for it.
 
-Without a daemon the hook refuses all VMs, unless Unisono has been uninstalled or fence_virtd has
-replaced it. It then stands aside, after telling the other hosts if that is still possible.
+Without a daemon the hook refuses all VMs. If Unisono has been uninstalled or fence_virtd has
+replaced it, the hook stands aside, but only once no other host relies on it.
 """
 
 import json
+import re
 import shlex
+from collections.abc import Iterable
 from pathlib import PurePath
 from typing import Final
 
@@ -18,6 +20,10 @@ from unisono._base.control import make_header
 from unisono.fencing.limits import FENCING_CONTROL_SECONDS_MAX
 
 HOOK_PATH: Final = "/etc/libvirt/hooks/qemu.d/unisono-fenced"
+AUTOSTART_LINKS: Final = "/etc/libvirt/qemu/autostart"
+AUTOSTART_ONCE_MARKS: Final = "/run/unisono-fenced/autostart-once"
+"""Names the VMs with a one-time autostart, whose link libvirt deletes even after a refusal."""
+_LOCAL_URI: Final = re.compile(r"qemu(\+unix)?:///system(\?mode=\w+)?")
 PROBE_UUID: Final = "756e6973-6f6e-4f2d-886f-6f6b2d74657a"
 """UUID of the VM that the daemon tries to start, and then refuses, to see that the hook works."""
 PROBE_NAME: Final = "unisono-hook-test"
@@ -51,6 +57,8 @@ _SCRIPT: Final = r"""#!/bin/sh
 # Lets a VM run here only after unisono-fenced has told the other hosts about it.
 # Do not delete this file: run `unisono fence hook remove`, which tells them first.
 [ "$2" = prepare ] || exit 0
+[ -s {unused} ] && exit 0 # withdrawn
+[ -L {links}/"$1".xml.once ] && mkdir -p {marks} && touch {marks}/"$1"
 python={python}
 [ -x "$python" ] || python=python3
 "$python" -I -S -c {program} {socket} "$1" {hint}
@@ -66,18 +74,26 @@ runs_fence_virtd() {{
     done
     false
 }}
-if [ ! -e {package} ] || runs_fence_virtd; then
+if [ ! -e {package} ]; then
     [ -e {unused} ] && exit 0
-    text="Unisono is gone, so $1 starts. Hosts that still run it may report this VM as off."
-    [ -e {package} ] && text=$(cd / && "$python" -m unisono fence hook remove --yes {options} 2>&1)
-    echo "$text" >&2
-    logger -p daemon.warning -t unisono-hook -- "$text"
-    exit 0
+    reason='Unisono is gone, and the other hosts rely on its hook. Reinstall it and run'
+    reason="$reason "'`unisono fence hook remove'{hint}'`. If no host runs unisono-fenced any more,'
+    reason="$reason or this one has left their cluster for good, delete $0"
+elif runs_fence_virtd; then
+    [ -e {unused} ] && exit 0
+    reason=$(cd / && "$python" -m unisono fence hook remove {options} 2>&1) && exit 0
+else
+    reason='unisono-fenced is not running in cluster mode. Start it, or run'
+    reason="$reason "'`unisono fence hook remove'{hint}'`. See `unisono fence hook status'{hint}'`.'
 fi
-echo "$1 may not run on this host, because it could not be fenced: unisono-fenced is not running" \
-    'in cluster mode. See `unisono fence hook status'{hint}'`.' >&2
+printf '%s\n' "$1 {refusal}, because it could not be fenced: $reason" >&2
 exit 1
 """
+
+
+def is_local(backends: Iterable[tuple[str, str]]) -> bool:
+    """Return True if every (kind, location) is this host's libvirtd, which calls the hook."""
+    return all(kind == "libvirt" and _LOCAL_URI.fullmatch(uri) for kind, uri in backends)
 
 
 def render_hook(
@@ -93,16 +109,17 @@ def render_hook(
     Args:
         python: The interpreter for which Unisono is installed.
         control_socket: The daemon's control socket.
-        unused: The file that exists only while no host relies on the hook.
+        unused: The file that exists only while no host relies on the hook. If it is not empty,
+            the hook admits all VMs.
         package: A file that exists for as long as Unisono is installed.
         instance: The daemon's instance directory, if it has one.
     """
     words = {
         "python": python, "program": _PROGRAM, "socket": control_socket, "unused": unused,
-        "package": package, "no_daemon": _NO_DAEMON,
+        "package": package, "no_daemon": _NO_DAEMON, "links": AUTOSTART_LINKS,
+        "marks": AUTOSTART_ONCE_MARKS,
         "hint": f" --instance {instance}" if instance else "",
     }  # fmt: skip
     quoted = {name: shlex.quote(str(word)) for name, word in words.items()}
-    return _SCRIPT.format(
-        options=shlex.quote(f"--instance={instance}") if instance else "", **quoted
-    )
+    options = shlex.quote(f"--instance={instance}") if instance else ""
+    return _SCRIPT.format(options=options, refusal=REFUSAL, **quoted)

@@ -1,13 +1,11 @@
 """Assembles and runs the components of cluster mode, and shuts them down in order.
 
 `ClusterMode` also serves the control socket, which is behind the libvirt hook and `unisono fence
-confirm`, `retire` and `hook`. It resigns before the local cluster daemon stops, and withdraws the
-hook if this daemon may not come back.
+confirm`, `retire` and `hook`. It resigns before the local cluster daemon stops. Stopping never
+withdraws the hook: the other hosts go on relying on it, and it refuses all VMs meanwhile.
 """
 
 import asyncio
-import os
-import subprocess
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
@@ -15,7 +13,6 @@ from typing import Any, Final
 
 from unisono._base.errors import UnisonoError
 from unisono._base.ids import SECOND
-from unisono._os.blocking_calls import TooManyCalls
 from unisono._os.linux.control_server import OWNER, ControlServer, Response
 from unisono._os.linux.endpoint import Endpoint
 from unisono._os.linux.listen_socket import ListenError
@@ -23,7 +20,6 @@ from unisono.engine.client.instance import find_instance
 from unisono.engine.client.service import Service
 from unisono.engine.wire.ipc import cfg
 from unisono.fencing.core.decision import Presence
-from unisono.fencing.core.hook_script import HOOK_PATH
 from unisono.fencing.core.schema import ClusterSettings
 from unisono.fencing.daemon.cluster import ClusterBackend
 from unisono.fencing.daemon.confirmation import Confirmer
@@ -33,8 +29,9 @@ from unisono.fencing.daemon.local_backend import LocalBackend
 from unisono.fencing.daemon.owners_file import StateDirectory
 from unisono.fencing.daemon.reachability import is_reachable, may_probe
 from unisono.fencing.daemon.virtd_peer import VirtdPeer
+from unisono.fencing.hook_file import locate_hook
 from unisono.fencing.limits import FENCING_CONTROL_CLIENTS_MAX, FENCING_CONTROL_SECONDS_MAX
-from unisono.fencing.paths import FENCED_RUN_DIR, fenced_suffix, unused_hook_path
+from unisono.fencing.paths import FENCED_RUN_DIR, unused_hook_path
 from unisono.replication.keys import GroupKeys
 from unisono.replication.takeover.sources import make_sources
 
@@ -44,11 +41,6 @@ MIGRATED_NAMES_MAX: Final = 32
 VOTE_RETRY_SECONDS: Final = 0.5
 VOTE_SECONDS_MAX: Final = 6.0
 """Time after which a shutdown must have been vetoed or abandoned. A vote lasts up to 5 s."""
-UNIT: Final = "unisono-fenced"
-UNITS_DIRECTORY: Final = Path("/etc/systemd/system")
-DEBIAN_DIRECTORY: Final = Path("/usr/lib/python3/dist-packages")
-SYSTEM_STATE: Final = ("systemctl", "is-system-running")
-SYSTEM_STATE_SECONDS_MAX: Final = 3.0
 
 
 class ClusterMode:
@@ -69,8 +61,8 @@ class ClusterMode:
         self._log_message = log
         self._socket = control_socket
         directory = None if control_socket.parent == FENCED_RUN_DIR else control_socket.parent
-        hook_path = Path(HOOK_PATH + fenced_suffix(directory))
-        self.hook = HookMonitor(log, unused_hook_path(control_socket), hook_path)
+        paths = unused_hook_path(control_socket), locate_hook(directory)
+        self.hook = HookMonitor(log, *paths, is_wanted=settings.uses_hook)
         disk = StateDirectory(state_dir, control_socket.parent)
         self._group = HostGroup(local, settings, keys, disk, log, hook=self.hook.active_version)
         self.guest_keys = self._group.guest_keys
@@ -99,12 +91,14 @@ class ClusterMode:
         if not may_probe():
             self._log_message(
                 "cannot send ARP requests, so a fenced host that boots again may go unnoticed: "
-                "allow CAP_NET_RAW and AF_PACKET, or run `unisono fence hook install` on all hosts"
+                "allow CAP_NET_RAW and AF_PACKET"
             )
         coroutines = [self._group.run(self._instance), self._confirmer.run()]
         coroutines += [self.hook.run(), keep_current(self._group)]
         coroutines.append(follow_shutdowns(self._group, self._instance))
         coroutines.append(self._autostart.run(self.hook.list_failed_autostarts))
+        if not self.hook.is_wanted:
+            coroutines.append(self._hook_service.withdraw())
         if self._virtd is not None:
             coroutines.append(self._virtd.run(self._instance, self.backend))
         try:
@@ -121,8 +115,6 @@ class ClusterMode:
 
     async def close(self) -> None:
         """Leave the group cleanly and stop all tasks."""
-        if self._tasks and self.hook.is_installed and await is_final_stop():
-            await self._withdraw_hook()
         await self.backend.close()
         if self._tasks:
             await asyncio.wait(self._tasks[:1], timeout=CLOSE_SECONDS_MAX)
@@ -132,16 +124,6 @@ class ClusterMode:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         self.hook.close()
-
-    async def _withdraw_hook(self) -> None:
-        try:
-            async with asyncio.timeout(2 * CLOSE_SECONDS_MAX):
-                await self._hook_service.release()
-                await self.hook.mark_unused()
-        except (UnisonoError, OSError, TooManyCalls) as reason:
-            self._log_message(f"cannot withdraw the libvirt hook: {str(reason) or 'timed out'}")
-        else:
-            self._log_message("the other hosts no longer rely on this host's libvirt hook")
 
     def status(self) -> dict[str, Any]:
         """Return availability and host counts for the status report, without any VM's name."""
@@ -278,32 +260,3 @@ async def _wait_readable(service: Service) -> bool:
         for descriptor in descriptors:
             loop.remove_reader(descriptor)
     return readable.done()
-
-
-async def is_final_stop() -> bool:
-    """Return True if this may be the end of the daemon, rather than a restart or a reboot.
-
-    The other hosts go on relying on the libvirt hook of a stopped daemon. One that may not come
-    back withdraws the hook first, because its host may have no code left with which to do that
-    later.
-    """
-    try:
-        return await asyncio.to_thread(_is_final_stop)
-    except (OSError, RuntimeError, subprocess.TimeoutExpired):
-        return True
-
-
-def _is_final_stop() -> bool:
-    unit = Path(os.environ.get("RUNTIME_DIRECTORY", "").rpartition(":")[2]).name
-    is_service = unit.partition("@")[0] == UNIT
-    if not Path(__file__).exists():
-        return True
-    if is_service and not any(UNITS_DIRECTORY.glob(f"*/{unit}.service")):
-        return True
-    if not is_service or Path(__file__).is_relative_to(DEBIAN_DIRECTORY):
-        return False
-    # Unlike dpkg, pip runs no script before it removes a package.
-    state = subprocess.run(
-        SYSTEM_STATE, capture_output=True, timeout=SYSTEM_STATE_SECONDS_MAX, check=False
-    )
-    return state.stdout.strip() != b"stopping"

@@ -26,13 +26,21 @@ from unisono._os.linux.files import write_atomically
 from unisono.fencing.core.backend import Outcome
 from unisono.fencing.core.cluster import ALL_MACHINES
 from unisono.fencing.core.decision import PowerState, Presence
-from unisono.fencing.core.hook_script import PROBE_NAME, PROBE_UUID, REFUSAL
+from unisono.fencing.core.hook_script import (
+    AUTOSTART_LINKS,
+    AUTOSTART_ONCE_MARKS,
+    PROBE_NAME,
+    PROBE_UUID,
+    REFUSAL,
+    is_local,
+)
 from unisono.fencing.core.operations import Standing, StoreRequest
 from unisono.fencing.core.records import HostRecord, MachineRecord
 from unisono.fencing.daemon.cluster import ClusterBackend
 from unisono.fencing.daemon.host_group import HostGroup
 from unisono.fencing.daemon.hypervisors.libvirt_hypervisor import has_failed, load_libvirt
 from unisono.fencing.daemon.owners_file import Disk, delete_durably
+from unisono.fencing.hook_file import reload_libvirt
 from unisono.fencing.wire.protocol import ON
 
 ACQUIRE_SECONDS_MAX: Final = 8.0
@@ -53,8 +61,9 @@ PROBE_XML: Final = f"""
 """A VM that fails to start even without the hook."""
 BEING_REMOVED: Final = "it is being removed"
 NOT_INSTALLED: Final = "it is not installed: run `unisono fence hook install`"
+NOT_CALLED: Final = "libvirtd does not call it: reload libvirtd"
+OPTED_OUT: Final = 'cluster.hook is "no"'
 AUTOSTART_FILE: Final = "autostart.json"
-AUTOSTART_LINKS: Final = Path("/etc/libvirt/qemu/autostart")
 AUTOSTART_RETRY_SECONDS: Final = (0.5, 1.5)
 """Range of the delay between attempts. It is random, because two hosts can yield to each other."""
 OBSOLETE: Final = "another VM has run under its name since"
@@ -98,6 +107,14 @@ class HookService:
         """Tell the cluster not to rely on the hook; raise UsageError if that is not possible."""
         self._monitor.release()
         await Acquisition(self._group, ALL_MACHINES).run()
+
+    async def withdraw(self) -> None:
+        """Make the hook admit all VMs, as soon as the other hosts have stopped relying on it."""
+        while self._monitor.is_installed:
+            with suppress(CommitUnknown, UsageError, OSError, TooManyCalls):
+                await self.release()
+                await self._monitor.disable()
+            await asyncio.sleep(ACQUISITION_RETRY_SECONDS)
 
     async def _announce(self) -> None:
         try:
@@ -196,9 +213,13 @@ class HookMonitor:
     nothing, because libvirt quotes only one refusal if several daemons have a hook.
     """
 
-    def __init__(self, log: Callable[[str], None], unused: Path, path: Path) -> None:
+    def __init__(
+        self, log: Callable[[str], None], unused: Path, path: Path, *, is_wanted: bool = True
+    ) -> None:
         """Create the monitor. The file `unused` may exist only while no host relies on the hook."""
         self._unused = unused
+        self.is_wanted = is_wanted
+        self._is_disabled = False
         self.backends: Sequence[tuple[str, str]] = ()
         """The kind and location of each hypervisor. The hook must guard all of them."""
         self.refused_probes = 0
@@ -216,8 +237,8 @@ class HookMonitor:
 
     @property
     def is_installed(self) -> bool:
-        """Whether the hook's file exists."""
-        return self._version() is not None
+        """Whether the hook's file exists, and has not been disabled."""
+        return self._version() is not None and not self._is_disabled
 
     def active_version(self) -> object:
         """Return a value that identifies the verified hook, or None if there is none right now."""
@@ -227,11 +248,14 @@ class HookMonitor:
         """Stop relying on the hook, because it is about to be removed."""
         self._released, self._verified = self._version(), None
 
-    async def mark_unused(self) -> None:
-        """Record that the cluster has learned of `release`; raise OSError on failure."""
-        async with self._lock:
-            if self._released == self._version():
-                await self._files.run(partial(write_atomically, self._unused, b"", mode=0o600))
+    async def disable(self) -> None:
+        """Make an unwanted hook admit all VMs; raise OSError on failure."""
+        assert not self.is_wanted
+        await self._files.run(partial(write_atomically, self._unused, b"withdrawn\n", mode=0o600))
+        self._is_disabled = True
+        self._log(f"the libvirt hook is withdrawn, because {OPTED_OUT}")
+        with suppress(OSError):  # in the unit's sandbox, `prepare_hook` does it at the next start
+            await self._files.run(delete_durably, self._path)
 
     async def list_failed_autostarts(self) -> dict[str, str]:
         """Return the names by UUID of the autostart VMs that the hook may have refused.
@@ -282,6 +306,8 @@ class HookMonitor:
             if not problem and version == self._released:
                 problem = BEING_REMOVED
             self._verified = None if problem else version
+            if problem.endswith(NOT_CALLED) and is_local(self.backends):
+                reload_libvirt()  # it ignores the signal while it is starting
             if problem != self.problem:
                 self._log(f"the libvirt hook is {'inactive: ' + problem if problem else 'active'}")
             self.problem = problem
@@ -289,6 +315,8 @@ class HookMonitor:
                 self.on_change()
 
     async def _find_problem(self, version: object) -> str:
+        if not self.is_wanted:
+            return OPTED_OUT
         if version is None:
             return NOT_INSTALLED
         if version == self._released:
@@ -332,15 +360,18 @@ def _probe(uri: str, count_refusals: Callable[[], int]) -> str:
     finally:
         with suppress(libvirt.libvirtError):
             connection.close()
-    return errors[0] if errors else "libvirtd does not call it: reload libvirtd"
+    return errors[0] if errors else NOT_CALLED
 
 
 def _list_failed_autostarts(uri: str) -> list[tuple[str, str]]:
     libvirt = load_libvirt()
-    flags = libvirt.VIR_CONNECT_LIST_DOMAINS_AUTOSTART | libvirt.VIR_CONNECT_LIST_DOMAINS_INACTIVE
     try:
         with closing(libvirt.open(uri or None)) as connection:
-            found = connection.listAllDomains(flags)
+            found = [
+                each
+                for each in connection.listAllDomains(libvirt.VIR_CONNECT_LIST_DOMAINS_INACTIVE)
+                if each.autostart() or Path(AUTOSTART_ONCE_MARKS, each.name()).exists()
+            ]
             return [(each.UUIDString(), each.name()) for each in found if has_failed(libvirt, each)]
     except libvirt.libvirtError as error:
         raise OSError(str(error)) from error
@@ -380,7 +411,8 @@ class Autostart:
 
         The start has been announced by now, so of two hosts at least one sees the other.
         """
-        is_libvirts = self._pending is None and (AUTOSTART_LINKS / f"{name}.xml").is_symlink()
+        links = (Path(AUTOSTART_LINKS, f"{name}.xml{suffix}") for suffix in ("", ".once"))
+        is_libvirts = self._pending is None and any(link.is_symlink() for link in links)
         if is_libvirts or uuid == self._starting:
             if hosts := self._find_rivals(uuid):
                 raise UsageError(f"an autostart would duplicate the VM on {hosts}")

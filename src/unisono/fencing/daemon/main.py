@@ -48,6 +48,7 @@ from unisono.fencing.daemon.config_file import DEFAULT_FILE, Configuration, read
 from unisono.fencing.daemon.service import NOT_ALONE, FencingService
 from unisono.fencing.daemon.standalone import ADVICE
 from unisono.fencing.daemon.state_files import LOCK_NAME, STATE_FILES, check_state_format
+from unisono.fencing.hook_file import describe_hook, prepare_hook
 from unisono.fencing.paths import (
     FENCED_PID_FILES,
     FENCED_RUN_DIR,
@@ -114,6 +115,8 @@ def build_parser() -> argparse.ArgumentParser:
     )
     add("-t", dest="test", action="store_true", help="check the configuration and exit")
     add("--protect-keys", action="store_true", help="like -t, but also make the key files private")
+    add("--install-hook", action="store_true",
+        help="like -t, but also install the libvirt hook that cluster mode needs")  # fmt: skip
     add("--no-listeners", action="store_true",
         help="accept no requests from agents; used by `unisono fence hook remove`")  # fmt: skip
     add("-v", dest="version", action="store_true", help="print the version and exit")
@@ -134,25 +137,31 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
         _read, path, daemon.start_directory, name, options.debug, listens=not options.no_listeners
     )
     configuration = read(dry_run=options.test)
-    if options.test or options.protect_keys:
+    settings = configuration.settings
+    state_dir = daemon.instance.directory or daemon.start_directory / settings.state_dir
+    instance = state_dir if name else daemon.instance.directory
+    if options.install_hook and not options.test and (problem := prepare_hook(settings, instance)):
+        raise StartupError(problem)
+    if options.test or options.protect_keys or options.install_hook:
         for warning in configuration.warnings:
             print(f"{warning} (warning)", file=sys.stderr)
-        if configuration.settings.cluster is None and configuration.settings.single_host is None:
+        if settings.cluster is None and settings.single_host is None:
             print(f"{NOT_ALONE} (warning)", file=sys.stderr)
+        if settings.cluster is not None:
+            print(describe_hook(settings))
         print(f"{path}: configuration is valid")
         return 0
-    settings = configuration.settings
     if options.no_listeners and settings.cluster is None:
         raise StartupError(f"{path} does not enable cluster mode")
     daemon.foreground = daemon.foreground or settings.foreground
-    state_dir = daemon.instance.directory or daemon.start_directory / settings.state_dir
     daemon.detach(str(state_dir), option="fence_virtd.state_dir", files=STATE_FILES)
-    instance = state_dir if name else daemon.instance.directory
     with claim(instance, state_dir, settings.cluster):
         try:
             check_state_format(state_dir, is_shared=instance is not None)
         except StorageError as error:
             raise StartupError(str(error)) from error
+        if not options.no_listeners and (problem := prepare_hook(settings, instance)):
+            configuration.warnings.append(problem)
         serve = partial(_serve, configuration, read, state_dir, instance)
         return daemon.serve(serve, settings.logging, state_dir=state_dir)
 
