@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.replication.takeover.test_sources import CIB, device, program
 from tests.simulation.replication.ledger import Ledger
 from unisono._base.ids import Nanos, NodeId, Pid
 from unisono.engine.client.cmap_client import CmapClient
@@ -29,7 +30,7 @@ from unisono.replication.takeover.pair import (
     PairSettings,
     ReportFile,
 )
-from unisono.replication.takeover.sources import Command, WatchedHost, loop_time
+from unisono.replication.takeover.sources import Command, Pacemaker, WatchedHost, loop_time
 
 Keys = dict[str, int | str]
 RING: Keys = {
@@ -241,17 +242,50 @@ async def test_status_warns_unless_a_source_of_fencing_answers(
     async with asyncio.TaskGroup() as tasks:
         watching = tasks.create_task(monitor._watch_fencing())
         await wait_until(lambda: "unisono-pair is not running" in warning())
-        for program, is_met in (
+        for name, is_met in (
             ("false", lambda: "false cannot report a fencing of seven" in warning()),
             ("true", lambda: not warning()),
         ):
-            watcher = await asyncio.to_thread(command._Watcher, tmp_path, [Command(program)])
+            watcher = await asyncio.to_thread(command._Watcher, tmp_path, [Command(name)])
             running = tasks.create_task(watcher.run())
             await wait_until(is_met)
             running.cancel()
         monkeypatch.setattr(pair_module, "REPORT_AGE_NS_MAX", 0)
         await wait_until(lambda: "unisono-pair is not running" in warning())
         watching.cancel()
+
+
+@pytest.mark.parametrize(
+    ("configured", "counts"),
+    [
+        (device("fence_ipmilan"), True),
+        (device("fence_switch_port"), False),
+        (device("fence_switch_port", cuts_power="true"), True),
+        (device("fence_azure_arm", network_fencing="1"), False),
+    ],
+)
+async def test_survivor_takes_over_only_after_a_device_has_cut_the_power(
+    monitor: PairMonitor,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    configured: str,
+    counts: bool,
+) -> None:
+    for name in ("STONITH_ADMIN", "CIBADMIN"):
+        monkeypatch.setattr(sources, name, str(program(tmp_path, "cat ./$1")))
+    cib = CIB.format(configured).replace('"2"', '"7"')
+    (tmp_path / "--list").write_text("<list><item/></list>")
+    lose_peer(pair := monitor._pair)
+    monitor._is_probing = True
+    monitor._probe_peer()
+    report, source = FencingReport(), Pacemaker(is_system_ring=True)
+    watch = sources.SourceWatch([source], report.ledgers, lambda _: None)
+    for events in ("", '<fence_event action="reboot" target="two" status="success"/>'):
+        (tmp_path / "--history").write_text(f"<list>{events}</list>")
+        (tmp_path / "--query").write_text(cib.replace("member", "down") if events else cib)
+        await watch._read(source, WatchedHost(7, is_lost=True))
+    monitor._on_report(FencingReport(loop_time(), report.ledgers))
+    assert bool(pair.evidence) == counts
 
 
 async def test_restarted_watcher_continues_from_its_readings(tmp_path: Path) -> None:

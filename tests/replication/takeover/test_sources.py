@@ -43,6 +43,11 @@ LEVEL = '<fencing-level index="1" target="{}"/>'
 OFF = "echo 'Status: OFF'; exit 2"
 
 
+def device(agent: str, **parameters: str) -> str:
+    pairs = (f'<nvpair name="{name}" value="{value}"/>' for name, value in parameters.items())
+    return f'<primitive id="a" type="{agent}"/>{"".join(pairs)}'
+
+
 def program(directory: Path, text: str) -> Path:
     (file := directory / "program").touch(0o700)
     file.write_text(f"#!/bin/sh\ncd {directory}\n{text}\n")
@@ -100,8 +105,17 @@ async def test_host_of_a_separate_ring_is_found_only_by_a_listed_name(tools: Pat
         ('<nvpair name="maintenance" value="1"/>', "maintenance mode", True),
         ('<primitive id="a"/><fencing-level devices="a,watchdog"/>', "", True),
         ('<primitive id="a"/><fencing-level devices="a,b"/>', "missing device b", True),
-        ('<template id="a" type="fence_scsi"/>', "by a leaves the host running", False),
-        ('<nvpair id="b" name="provides" value="unfencing"/>', "by b leaves", False),
+        ('<template id="a" type="fence_scsi"/>', "by a may leave the host running", False),
+        (device("fence_ipmilan", provides="unfencing"), "by a may leave", False),
+        (device("fence_switch_port"), "if fence_switch_port cuts the power", False),
+        (device("fence_switch_port", cuts_power="true"), "", True),
+        (device("fence_ipmilan", cuts_power="false"), "by a may leave", False),
+        (device("fence_compute"), "by a may leave", False),
+        (device("fence_sbd"), "", True),
+        (device("fence_azure_arm"), "", True),
+        (device("fence_azure_arm", network_fencing="0"), "with network_fencing", False),
+        (device("fence_ipmilan", pcmk_reboot_action="off"), "", True),
+        (device("fence_ipmilan", pcmk_reboot_action="diag"), "with pcmk_reboot_action", False),
         (2 * LEVEL.format("two"), "level 1 has duplicate", False),
         (2 * '<fencing-level index="2" target-pattern="t.*"/>', "level 2 has duplicate", False),
     ],
@@ -190,7 +204,8 @@ def write_agents(directory: Path, text: str) -> Path:
 
 def make_source(directory: Path, script: str) -> FenceAgents:
     agent = program(directory, script)
-    return FenceAgents(write_agents(directory, f"# BMCs\n[2]\nagent = {agent}\npassword=hu#nter=2"))
+    text = f"# BMCs\n[2]\nagent = {agent}\npassword=hu#nter=2\ncuts_power=yes"
+    return FenceAgents(write_agents(directory, text))
 
 
 async def test_agent_gets_secrets_on_stdin(tmp_path: Path) -> None:
@@ -227,7 +242,7 @@ async def test_failed_agent_confirms_nothing(tmp_path: Path, script: str, error:
         ("[a]\naction=off", "not allowed"),
         ("[a]\nmissing-as-off=false", "not allowed"),
         ("[a]\nplug=1", "needs a line"),
-        ("[a]\nagent=fence_missing", "not installed"),
+        ("[a]\nagent=fence_missing\ncuts_power=yes", "not installed"),
     ],
 )
 def test_invalid_agents_file_is_rejected(tmp_path: Path, text: str, error: str) -> None:
@@ -241,10 +256,27 @@ def test_agents_file_must_be_private(tmp_path: Path) -> None:
         read_fence_agents(path)
 
 
-@pytest.mark.parametrize("agent", ["fence_scsi", "/usr/sbin/fence_ifmib", "fence_sbd"])
+@pytest.mark.parametrize(
+    "agent",
+    [
+        "fence_scsi",
+        "/usr/sbin/fence_ifmib",
+        "fence_sbd",
+        "fence_compute",
+        "fence_aws_vpc_net",
+        "fence_switch_port",
+        "fence_azure_arm\nnetwork-fencing=1",
+        "fence_ipmilan\ncuts_power=no",
+    ],
+)
 def test_agent_that_does_not_report_power_is_refused(tmp_path: Path, agent: str) -> None:
     with pytest.raises(ConfigError, match="as off while it runs"):
         read_fence_agents(write_agents(tmp_path, f"[host2]\nagent={agent}"))
+
+
+def test_known_agent_needs_no_statement(tmp_path: Path) -> None:
+    agent = program(tmp_path, OFF).rename(tmp_path / "fence_azure_arm")
+    assert read_fence_agents(write_agents(tmp_path, f"[host2]\nagent={agent}"))
 
 
 # -- The loop --------------------------------------------------------------------------------------

@@ -35,6 +35,15 @@ from unisono._os.linux.key_file import read_key_file
 from unisono._os.trusted_path import Role, check_path, explain_distrust
 from unisono._os.wall_clock import wall_time
 from unisono.replication.takeover.evidence import NEVER, Ledger, Reading
+from unisono.replication.takeover.power_agents import (
+    FENCING_ACTIONS,
+    PARAMETERS,
+    POWER_AGENTS,
+    RESET_AGENTS,
+    STATEMENT,
+    TRUE,
+    explain_doubt,
+)
 
 TICK_SECONDS: Final = 0.5
 LOST_SECONDS: Final = 2.0
@@ -57,17 +66,22 @@ STONITH_ADMIN: Final = "stonith_admin"
 CIBADMIN: Final = "cibadmin"
 _NOT_CONNECTED: Final = 102
 """The exit status of Pacemaker's tools if their daemon is not running."""
+_DEVICES: Final = "/cib/configuration/resources//*[@class='stonith' or @template]"
+_IS_RELEVANT: Final = " or ".join(
+    f"translate(@name,'-','_')='{name}'" for name in (*PARAMETERS, STATEMENT, "provides")
+)
 _CIB_PARTS: Final = (
     "/cib",
+    "/cib/configuration/*",
     "/cib/configuration/crm_config//nvpair",
     "/cib/configuration/nodes/node",
     "/cib/configuration/nodes//nvpair[@name='maintenance']",
     "/cib/configuration/rsc_defaults//nvpair",
-    "/cib/configuration/resources//*[@class='stonith' or @template or @name='provides']",
+    _DEVICES,
+    f"{_DEVICES}//nvpair[{_IS_RELEVANT}]",
     "/cib/configuration/fencing-topology/fencing-level",
     "/cib/status/node_state",
 )
-_TRUE: Final = ("true", "on", "yes", "y", "1")
 _OBSTACLES: Final = {
     ("stonith-enabled", False): "fencing is disabled (stonith-enabled)",
     ("fencing-enabled", False): "fencing is disabled (fencing-enabled)",
@@ -76,8 +90,6 @@ _OBSTACLES: Final = {
     ("is-managed", False): "resources are unmanaged by default",
 }
 """The settings that can prevent fencing. Pacemaker fences only while it manages some resource."""
-_FABRIC_AGENTS: Final = re.compile("fence_(scsi|mpath|brocade|cisco_mds|ifmib|sanbox2|aws_vpc_net)")
-_FENCING_ACTIONS: Final = ("off", "reboot")
 _AGENT_STATUS_OFF: Final = 2
 _FORBIDDEN_PARAMETERS: Final = {
     "action": "the action is always status",
@@ -247,12 +259,12 @@ class Pacemaker:
         """Return the host's history and state. The CIB is read last, so that it is not older."""
         # Without --verbose, only the oldest of several fencings by the same host is listed.
         history = await _run_xml(STONITH_ADMIN, "--history", "*", "--verbose", "--output-as=xml")
-        cib = await _run_xml(CIBADMIN, "--query", "--no-children", "--xpath", "|".join(_CIB_PARTS))
+        cib = await _query_cib()
         name = self._find_name(cib, host)
         events = [
             (each.get("status"), f"{each.get('client')}@{each.get('origin')}", each)
             for each in history.iter("fence_event")
-            if each.get("target") == name and each.get("action") in _FENCING_ACTIONS
+            if each.get("target") == name and each.get("action") in FENCING_ACTIONS
         ]
         done = [(requester, each) for status, requester, each in events if status == "success"]
         age_ns = 0
@@ -310,10 +322,13 @@ class Pacemaker:
 
 def _find_flaws(cib: ElementTree.Element, name: str) -> Iterator[str]:
     """Yield the reasons why Pacemaker could report a running host as fenced."""
-    for each in cib.iter():
-        if _FABRIC_AGENTS.fullmatch(each.get("type", "")) or each.get("value") == "unfencing":
+    for device, agent, parameters in _list_devices(cib):
+        is_fabric = parameters.get("provides") == "unfencing"  # so it does not reboot the host
+        known = frozenset() if is_fabric else POWER_AGENTS | RESET_AGENTS
+        if doubt := explain_doubt(agent, parameters, known):
             yield (
-                f"fencing by {each.get('id')} leaves the host running: list an agent that reads "
+                f"fencing by {device} may leave the host running: if {doubt} cuts the power, give "
+                f"the device the meta attribute {STATEMENT}=true, or else list an agent that reads "
                 f"the power state in {FENCE_AGENTS_FILE}"
             )
     keys = "index", "target", "target-pattern", "target-attribute", "target-value"
@@ -326,10 +341,30 @@ def _find_flaws(cib: ElementTree.Element, name: str) -> Iterator[str]:
             )
 
 
+def _list_devices(cib: ElementTree.Element) -> Iterator[tuple[str, str, dict[str, str]]]:
+    """Yield the ID, agent and parameters of each fence device or template of one.
+
+    The query returns a flat list in document order, so a device's parameters follow it.
+    """
+    found: dict[str, tuple[ElementTree.Element, dict[str, str]]] = {}
+    parameters: dict[str, str] = {}
+    for each in cib.iter():
+        if each.tag == "nvpair":
+            parameters[each.get("name", "")] = each.get("value", "")
+        else:
+            parameters = {}
+            if each.tag in ("primitive", "template"):
+                found[each.get("id", "")] = each, parameters
+    for device, (each, parameters) in found.items():
+        template, inherited = found.get(each.get("template", ""), (each, {}))
+        if agent := template.get("type"):
+            yield device, agent, inherited | parameters
+
+
 def _find_obstacles(cib: ElementTree.Element, name: str) -> Iterator[str]:
     """Yield the reasons why Pacemaker might not fence a host."""
     for each in cib.iter("nvpair"):
-        if text := _OBSTACLES.get((each.get("name", ""), each.get("value", "").lower() in _TRUE)):
+        if text := _OBSTACLES.get((each.get("name", ""), each.get("value", "").lower() in TRUE)):
             yield text
     devices = {each.get("id") for each in cib.iter("primitive")}
     for level in _find_levels(cib, name):
@@ -341,6 +376,10 @@ def _find_obstacles(cib: ElementTree.Element, name: str) -> Iterator[str]:
 def _find_levels(cib: ElementTree.Element, name: str) -> list[ElementTree.Element]:
     """Return the levels that may apply to a node, including all that select nodes indirectly."""
     return [each for each in cib.iter("fencing-level") if each.get("target", name) == name]
+
+
+async def _query_cib() -> ElementTree.Element:
+    return await _run_xml(CIBADMIN, "--query", "--no-children", "--xpath", "|".join(_CIB_PARTS))
 
 
 async def _run_xml(*arguments: str) -> ElementTree.Element:
@@ -416,6 +455,7 @@ class FenceAgents:
         if parameters is None:
             raise OSError(f"{self._path} has no section [{host.name}] or [{host.node}]")
         agent = parameters.pop("agent")
+        parameters.pop(STATEMENT, None)
         lines = [f"{name}={value}\n" for name, value in {**parameters, "action": "status"}.items()]
         result = await _execute([agent], FENCE_AGENT_SECONDS_MAX, os.fsencode("".join(lines)))
         # Status 2 alone proves nothing: shells and argument parsers use it for their own errors.
@@ -444,10 +484,10 @@ def read_fence_agents(path: Path) -> dict[str, dict[str, str]]:
     for host, parameters in hosts.items():
         if not (agent := parameters.get("agent")):
             raise ConfigError(f"{path}: section [{host}] needs a line such as agent=fence_ipmilan")
-        if _FABRIC_AGENTS.fullmatch(name := Path(agent).name) or name == "fence_sbd":
+        if doubt := explain_doubt(Path(agent).name, parameters, POWER_AGENTS):
             raise ConfigError(
-                f"{path}: {name} can report [{host}] as off while it runs: use an agent that "
-                "reads the power state"
+                f"{path}: {doubt} may report [{host}] as off while it runs: use an agent that "
+                f"reads the power state, or add {STATEMENT}=yes if this one does"
             )
         if "\0" in agent or which(agent) is None:
             raise ConfigError(f"{path}: the agent of [{host}] is not installed or not in PATH")
