@@ -28,7 +28,7 @@ from unisono.fencing.core.operations import Operation, decode_operation, encode_
 from unisono.fencing.core.records import Records
 from unisono.fencing.core.versions import GROUP_LEVELS, STATE_LEVELS, HostVersion
 from unisono.fencing.daemon import state_files
-from unisono.fencing.daemon.hypervisors.libvirt_hypervisor import DomainSet, _set_directory
+from unisono.fencing.daemon.hypervisors.domain_set import DomainSet, set_directory
 from unisono.fencing.daemon.owners_file import COPY_NAME, FILE_NAME, OwnersFile, StateDirectory
 from unisono.fencing.daemon.sealed_hosts import GROUP_PURPOSE, VERSIONS_SUFFIX
 from unisono.fencing.daemon.state_files import Neighbours, check_state_format
@@ -71,7 +71,7 @@ async def test_state_directory_is_unchanged(tmp_path: Path) -> None:
     def write() -> None:
         check_state_format(tmp_path)
         Neighbours(tmp_path, lambda: None).add(b"other", "192.0.2.1")
-        saved = DomainSet(_set_directory(tmp_path, "saved-domains", "qemu:///system"), pytest.fail)
+        saved = DomainSet(set_directory(tmp_path, "saved-domains", "qemu:///system"), pytest.fail)
         saved.load()
         saved.add(WEB.uuid, WEB.name)
 

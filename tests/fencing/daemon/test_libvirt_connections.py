@@ -11,17 +11,15 @@ from weakref import WeakSet
 import pytest
 
 from unisono.fencing.core.backend import Machine
-from unisono.fencing.daemon.hypervisors import libvirt_hypervisor
+from unisono.fencing.daemon.hypervisors import libvirt_connections, libvirt_hypervisor
+from unisono.fencing.daemon.hypervisors.domain_set import DomainSet, set_directory
 from unisono.fencing.daemon.hypervisors.hypervisor import HypervisorError
-from unisono.fencing.daemon.hypervisors.libvirt_hypervisor import (
-    READERS_MAX,
-    DomainSet,
-    LibvirtHypervisor,
-    _set_directory,
-)
+from unisono.fencing.daemon.hypervisors.libvirt_connections import READERS_MAX
+from unisono.fencing.daemon.hypervisors.libvirt_hypervisor import LibvirtHypervisor
 
 URI = "stand-in:///"
 WEB = Machine("web", "6f1d0e0c-3a55-4d0b-9b0e-0d6a4c1f2b77", is_on=True)
+RUNNING, MIGRATING, FORGOTTEN, DESTROYED = (1, 1), (3, 2), (5, 0), (5, 2)
 CLIENTS_MAX = 20
 """libvirtd's default for max_workers and max_anonymous_clients."""
 
@@ -38,7 +36,7 @@ class Libvirt:
     VIR_CONNECT_LIST_DOMAINS_INACTIVE, VIR_CONNECT_LIST_DOMAINS_NO_MANAGEDSAVE = 1, 2
 
     def __init__(self) -> None:
-        self.state = ["VIR_DOMAIN_RUNNING", ""]
+        self.state = RUNNING
         self.is_up = True
         self.connections: list[Connection] = []
         self.domains: WeakSet[Domain] = WeakSet()
@@ -101,7 +99,7 @@ class Connection:
         if call == "registerCloseCallback":
             self.on_close = arguments[0]
         elif call == "destroy":
-            libvirt.state = ["VIR_DOMAIN_SHUTOFF", "VIR_DOMAIN_SHUTOFF_DESTROYED"]
+            libvirt.state = DESTROYED
         stats = dict(zip(("state.state", "state.reason"), libvirt.state, strict=True))
         return {
             "getAllDomainStats": [(Domain(self), stats)],
@@ -136,9 +134,9 @@ async def until(condition: Callable[[], object]) -> None:
 def libvirt(monkeypatch: pytest.MonkeyPatch) -> Libvirt:
     stand_in = Libvirt()
     monkeypatch.setattr(libvirt_hypervisor, "load_libvirt", lambda: stand_in)
-    monkeypatch.setattr(libvirt_hypervisor, "CONNECT_SECONDS_MAX", 30)
-    monkeypatch.setattr(libvirt_hypervisor, "RETRY_SECONDS_MIN", 0.001)
-    monkeypatch.setattr(libvirt_hypervisor, "RETRY_SECONDS_MAX", 3600)  # only requests reconnect
+    monkeypatch.setattr(libvirt_connections, "CONNECT_SECONDS_MAX", 30)
+    monkeypatch.setattr(libvirt_connections, "RETRY_SECONDS_MIN", 0.001)
+    monkeypatch.setattr(libvirt_connections, "RETRY_SECONDS_MAX", 3600)  # only requests reconnect
     return stand_in
 
 
@@ -233,8 +231,8 @@ async def test_hung_libvirtd_fails_requests_and_gets_no_more_connections(
     libvirt.hanging = {"open"}
     libvirt.drop_clients(is_noticed=True)
     await until(lambda: libvirt.hung)
-    monkeypatch.setattr(libvirt_hypervisor, "CONNECT_SECONDS_MAX", 0.01)
-    monkeypatch.setattr(libvirt_hypervisor, "RETRY_SECONDS_MAX", 0.01)
+    monkeypatch.setattr(libvirt_connections, "CONNECT_SECONDS_MAX", 0.01)
+    monkeypatch.setattr(libvirt_connections, "RETRY_SECONDS_MAX", 0.01)
     for _ in range(5):
         with pytest.raises(HypervisorError, match="connection lost"):
             await hypervisor.stop(WEB)
@@ -246,7 +244,7 @@ async def test_migration_target_is_recognised_after_a_slow_reconnection(
     libvirt: Libvirt, hypervisor: LibvirtHypervisor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(libvirt_hypervisor, "EXAMINE_SECONDS_MAX", 0)
-    libvirt.state = ["VIR_DOMAIN_PAUSED", "VIR_DOMAIN_PAUSED_MIGRATION"]
+    libvirt.state = MIGRATING
     libvirt.is_up = False
     libvirt.drop_clients(is_noticed=True)
     await until(lambda: hypervisor.error_message)
@@ -258,9 +256,9 @@ async def test_migration_target_is_recognised_after_a_slow_reconnection(
 async def test_saved_domain_is_on_for_a_request_before_the_first_connection(
     libvirt: Libvirt, tmp_path: Path
 ) -> None:
-    DomainSet(_set_directory(tmp_path, "saved-domains", URI), pytest.fail).add(WEB.uuid, WEB.name)
-    libvirt.state = ["VIR_DOMAIN_SHUTOFF", "VIR_DOMAIN_SHUTOFF_UNKNOWN"]
-    directory = _set_directory(tmp_path, "saved-domains", URI)
+    DomainSet(set_directory(tmp_path, "saved-domains", URI), pytest.fail).add(WEB.uuid, WEB.name)
+    libvirt.state = FORGOTTEN
+    directory = set_directory(tmp_path, "saved-domains", URI)
     assert directory is not None
     (unreadable := directory / "unreadable").mkdir()
     hypervisor = LibvirtHypervisor(URI, lambda _: None, tmp_path)
@@ -269,3 +267,30 @@ async def test_saved_domain_is_on_for_a_request_before_the_first_connection(
     inventory = await hypervisor.inventory()
     await hypervisor.close()
     assert inventory.machines == (WEB,)
+
+
+@pytest.mark.parametrize("state", [(1, 99), (3, 99), (5, 99), (99, 0)])
+async def test_unclassified_state_is_left_alone_and_named(
+    libvirt: Libvirt, hypervisor: LibvirtHypervisor, state: tuple[int, int]
+) -> None:
+    libvirt.state, text = state, f"reports state {state[0]}/{state[1]} for web"
+    inventory = await hypervisor.inventory()
+    assert inventory.machines == (WEB,)
+    assert not inventory.ended
+    assert text in inventory.refusals[WEB.uuid]
+    with pytest.raises(HypervisorError, match=text):
+        await hypervisor.stop(WEB)
+    assert libvirt.state == state
+
+
+async def test_start_is_not_repeated_after_a_lost_connection(
+    libvirt: Libvirt, hypervisor: LibvirtHypervisor
+) -> None:
+    libvirt.hanging = {"create"}
+    start = asyncio.create_task(hypervisor.start(WEB))
+    await until(lambda: libvirt.hung)
+    libvirt.drop_clients(is_noticed=True)
+    libvirt.released.set()
+    with pytest.raises(HypervisorError, match="lost while web started"):
+        await start
+    assert libvirt.hung == ["create"]

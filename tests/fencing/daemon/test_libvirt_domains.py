@@ -3,6 +3,7 @@
 import errno
 import os
 from collections.abc import Callable
+from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -10,15 +11,20 @@ from typing import Any
 import pytest
 
 from tests.support.descriptors import descriptors_left
-from unisono.fencing.daemon.hypervisors import libvirt_hypervisor
-from unisono.fencing.daemon.hypervisors.hypervisor import HypervisorError
-from unisono.fencing.daemon.hypervisors.libvirt_hypervisor import (
-    DomainSet,
-    _has_process,
-    has_failed,
-)
+from unisono.fencing.daemon.hypervisors import libvirt_logs
+from unisono.fencing.daemon.hypervisors.domain_history import Domain, DomainHistory
+from unisono.fencing.daemon.hypervisors.domain_set import DomainSet
+from unisono.fencing.daemon.hypervisors.hypervisor import Ending, HypervisorError
+from unisono.fencing.daemon.hypervisors.libvirt_calls import Files, Role, _has_process
+from unisono.fencing.daemon.hypervisors.libvirt_hypervisor import has_failed
+from unisono.fencing.daemon.hypervisors.states import SHUT_OFF_REASONS
 
 UUID = "6f1d0e0c-3a55-4d0b-9b0e-0d6a4c1f2b77"
+START, SEND = f"starting up libvirt\n-uuid {UUID} \\", "initiating migration"
+RUNNING, STARTING = (1, 1), (3, 11)
+FORGOTTEN, DESTROYED, MIGRATED, SAVED = (5, 0), (5, 2), (5, 4), (5, 5)
+ON_SENT, ON_RESUMED, ON_DESTROYED = (3, 1), (4, 0), (5, 1)
+TICKS = count(step=0.001)
 
 
 def test_unreadable_pid_file_does_not_show_that_qemu_has_exited(tmp_path: Path) -> None:
@@ -29,36 +35,169 @@ def test_unreadable_pid_file_does_not_show_that_qemu_has_exited(tmp_path: Path) 
         _has_process(pid_file, UUID)
 
 
-@pytest.mark.parametrize(("last", "found"), [("migrated", [UUID]), ("destroyed", [])])
+@pytest.fixture(autouse=True)
+def logs(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setattr(libvirt_logs, "LOG_DIRECTORY", tmp_path_factory.mktemp("logs"))
+    return libvirt_logs.LOG_DIRECTORY
+
+
+def log(*events: str) -> str:
+    """Append events, or reasons for shutting down, to the log. Return the time of the last."""
+    at = ""
+    for event in events:
+        at = f"2026-01-01 10:00:{next(TICKS):06.3f}+0000"
+        line = f"shutting down, reason={event}" if event in SHUT_OFF_REASONS else event
+        with (libvirt_logs.LOG_DIRECTORY / "web.log").open("a") as file:
+            file.write(f"{at}: {line}\n")
+    return at
+
+
+class Host:
+    """The history of a daemon that has just connected, and libvirt's state of one domain."""
+
+    def __init__(self, directory: Path, *, has_logs: bool = True) -> None:
+        self.history = DomainHistory(directory, "uri", pytest.fail)
+        self.history.load()
+        self.history.on_connected([], {}, has_logs=has_logs)
+        self._files = Files(directory if has_logs else None, self.history.seen.names)
+
+    def scan(self, state: tuple[int, int]) -> Domain:
+        scan = self.history.begin_scan()
+        (domain,) = self.history.finish_scan(scan, [self._files.observe("web", UUID, *state)])
+        return domain
+
+    def notify(self, *events: tuple[int, int]) -> None:
+        for event in events:
+            self.history.on_event("web", UUID, *event)
+
+
+@pytest.mark.parametrize(
+    ("events", "reason", "may_have_left"),
+    [
+        ([], "crashed", False),
+        (["unknown"], "crashed", False),
+        (["failed"], "", False),
+        (["saved"], "saved", False),
+        (["from snapshot"], "from snapshot", False),
+        (["shutting down, reason=new"], "", False),
+        ([SEND], "crashed", True),
+        ([SEND, "daemon"], "crashed", True),
+        ([SEND, "destroyed"], "destroyed", True),
+        ([SEND, "migrated"], "migrated", True),
+        ([SEND, "saved"], "saved", False),
+        ([SEND, "destroyed", START, "destroyed"], "destroyed", False),
+        ([SEND, "destroyed", START, "failed"], "destroyed", True),
+        (["saved", "crashed"], "saved", False),
+        (["saved", "failed"], "saved", False),
+        (["saved", START, "failed", START, "daemon"], "saved", False),
+        (["saved", START, "shutdown"], "shutdown", False),
+        (["starting up\n-uuid another", "destroyed"], "", False),
+    ],
+)
+def test_reason_is_read_from_libvirts_log(
+    events: list[str], reason: str, may_have_left: bool
+) -> None:
+    assert not libvirt_logs.read_run("web", UUID).reason
+    log(START, *events)
+    run = libvirt_logs.read_run("web", UUID)
+    assert (run.reason, bool(run.attempt)) == (reason, may_have_left)
+
+
+@pytest.mark.parametrize(
+    ("last", "found"),
+    [(["migrated"], {UUID: "web"}), ([SEND, "destroyed"], {UUID: "web"}), (["destroyed"], {})],
+)
 def test_migration_of_a_forgotten_domain_is_found_in_its_log(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, last: str, found: list[str]
+    last: list[str], found: dict[str, str]
 ) -> None:
-    monkeypatch.setattr(libvirt_hypervisor, "LOG_DIRECTORY", tmp_path)
-    at = "2026-01-01 10:00:00.000+0000"
-    run = f"{at}: starting up libvirt\n-uuid {UUID} \\\n{at}: shutting down, reason="
-    (tmp_path / "web.log").write_text(f"{run}migrated\n{run}{last}\n")
-    assert libvirt_hypervisor.find_logged_migrations(10) == found
+    log(START, "migrated", START, *last)
+    assert libvirt_logs.find_migrations(10) == found
 
 
-def test_mark_of_a_migration_is_its_time_or_else_never_repeats(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_mark_of_a_migration_is_its_time_or_else_never_repeats(tmp_path: Path) -> None:
+    for _ in range(2):
+        at = log(START, SEND, "migrated")
+        assert Host(tmp_path).scan(MIGRATED).departure == at
+    marks = {Host(tmp_path, has_logs=False).scan(MIGRATED).departure for _ in range(2)}
+    assert len(marks - {"", at}) == 2
+
+
+def test_mark_outlasts_the_log_until_the_guest_runs_again(tmp_path: Path, logs: Path) -> None:
+    at = log(START, SEND, "migrated")
+    Host(tmp_path).scan(MIGRATED)
+    (logs / "web.log").write_text("")
+    host = Host(tmp_path)
+    assert host.scan(MIGRATED).departure == at
+    host.scan(RUNNING)
+    assert host.scan(MIGRATED).departure not in ("", at)
+
+
+@pytest.mark.parametrize("state", [(3, 1), (3, 2), (3, 5), (3, 13), (6, 1), (7, 0)])
+def test_leftover_of_a_migration_counts_as_migrated(tmp_path: Path, state: tuple[int, int]) -> None:
+    at = log(START, SEND)
+    leftover = Host(tmp_path).scan(state)
+    assert leftover.is_on and leftover.is_migrating and leftover.departure == at
+    log("destroyed")
+    for off in (DESTROYED, FORGOTTEN):
+        domain = Host(tmp_path).scan(off)
+        assert (domain.ending, domain.departure) == (Ending.MIGRATED, at)
+
+
+def test_leftover_is_recognised_by_its_event_without_a_log(tmp_path: Path) -> None:
+    host = Host(tmp_path, has_logs=False)
+    host.notify(ON_RESUMED, ON_SENT, ON_DESTROYED)
+    assert host.scan(DESTROYED).ending is Ending.MIGRATED
+
+
+def test_guest_that_has_outlasted_a_migration_ends_here(tmp_path: Path) -> None:
+    at, host = log(START, SEND), Host(tmp_path)
+    assert host.scan(RUNNING).is_unsettled
+    host.history.note_role(UUID, Role.OWNER, at)
+    assert not host.scan((3, 5)).is_migrating
+    log("destroyed")
+    assert Host(tmp_path).scan(DESTROYED).ending is Ending.HERE
+
+
+def test_guest_that_dies_while_it_is_being_sent_ends_here(tmp_path: Path) -> None:
+    host = Host(tmp_path)
+    host.notify(ON_RESUMED)
+    log(START, SEND, "destroyed")
+    early = host.scan(DESTROYED)
+    assert early.is_on and not early.departure, "the scan has overtaken the events"
+    host.notify(ON_DESTROYED)
+    assert host.scan(DESTROYED).ending is Ending.HERE
+    assert Host(tmp_path).scan(DESTROYED).ending is Ending.HERE
+
+
+@pytest.mark.parametrize("reason", [0, 2, 3, 6, 8])
+@pytest.mark.parametrize("has_logs", [True, False])
+def test_only_a_run_that_has_begun_supersedes_an_image(
+    tmp_path: Path, reason: int, has_logs: bool
 ) -> None:
-    def mark(*, is_local: bool = True) -> str:
-        return libvirt_hypervisor.mark_migrations(None, os, [UUID], is_local)[UUID]
+    host = Host(tmp_path, has_logs=has_logs)
+    log(START, "saved")
+    host.scan(SAVED)
+    log(START)
+    host.scan(STARTING)
+    log([*SHUT_OFF_REASONS][reason])
+    assert "virsh restore" in Host(tmp_path, has_logs=has_logs).scan((5, reason)).refusal
+    log(START)
+    host.scan(RUNNING)
+    log([*SHUT_OFF_REASONS][reason])
+    assert not Host(tmp_path, has_logs=has_logs).scan((5, reason)).is_on
 
-    monkeypatch.setattr(libvirt_hypervisor, "LOG_DIRECTORY", tmp_path)
-    assert mark() != mark()
-    for at in ("2026-01-01 10:00:00.000+0000", "2026-01-02 10:00:00.000+0000"):
-        with (tmp_path / "web.log").open("a") as log:
-            log.write(f"{at}: starting up\n-uuid {UUID}\n{at}: shutting down, reason=migrated\n")
-        assert mark() == at
-    assert mark(is_local=False) != mark(is_local=False)
+
+def test_discarded_image_stays_discarded_after_a_failed_start(tmp_path: Path) -> None:
+    host = Host(tmp_path)
+    log(START, "saved")
+    host.history.note_discarded(host.scan(SAVED).machine)
+    log(START)
+    host.scan(STARTING)
+    log("failed")
+    assert not host.scan((5, 6)).is_on
 
 
-def test_failed_start_is_found_in_the_log_after_a_restart_of_libvirtd(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(libvirt_hypervisor, "LOG_DIRECTORY", tmp_path)
+def test_failed_start_is_found_in_the_log_after_a_restart_of_libvirtd(logs: Path) -> None:
     libvirt: Any = SimpleNamespace(VIR_DOMAIN_SHUTOFF_UNKNOWN=0, VIR_DOMAIN_SHUTOFF_FAILED=6)
 
     def find(reason: int) -> bool:
@@ -66,9 +205,9 @@ def test_failed_start_is_found_in_the_log_after_a_restart_of_libvirtd(
 
     assert find(6) and not find(0)
     failed = "2027-01-01 20:45:55.646+0000: shutting down, reason=failed\n"
-    (tmp_path / "web.log").write_text(failed)
+    (logs / "web.log").write_text(failed)
     assert find(0) and not find(2)
-    (tmp_path / "web.log").write_text(failed + failed.replace("failed", "destroyed"))
+    (logs / "web.log").write_text(failed + failed.replace("failed", "destroyed"))
     assert not find(0)
 
 

@@ -17,8 +17,9 @@ import pytest
 
 from tests.support.descriptors import descriptors_left
 from unisono._os.linux.syscalls import pidfd_send_signal
-from unisono.fencing.core.backend import DISCARD, Outcome, Result
+from unisono.fencing.core.backend import DISCARD, Machine, Outcome, Result
 from unisono.fencing.daemon.hypervisors import qemu_processes, qmp_hypervisor
+from unisono.fencing.daemon.hypervisors.hypervisor import Ending
 from unisono.fencing.daemon.hypervisors.qmp_hypervisor import QmpHypervisor
 from unisono.fencing.daemon.local_backend import MIGRATED
 from unisono.fencing.daemon.standalone import StandaloneBackend
@@ -37,6 +38,7 @@ os._exit(0)
 SENT = {"status": "completed", "total-time": 34}
 RECEIVED = {"status": "completed"}
 SNAPSHOT_TAKEN = {"status": "completed", "total-time": 0}
+RUN_STATES = {"": "paused", "stubborn": "paused"}
 Start = Callable[..., "FakeQemu"]
 
 
@@ -106,7 +108,7 @@ class FakeQemu:
             "query-name": {"name": self.name},
             "query-uuid": {"UUID": self.uuid},
             "query-migrate": self.last_migration,
-            "query-status": {"running": False, "status": self.mode},
+            "query-status": {"running": False, "status": RUN_STATES.get(self.mode, self.mode)},
         }
         self._send(connection, {"event": "POWERDOWN"})
         self._send(connection, {"return": results.get(command, {})})
@@ -542,3 +544,20 @@ async def test_stale_socket_is_ignored(start: Start, backend: StandaloneBackend)
     start("web.sock").close()
     assert (await backend.execute(STATUS, "web")).outcome is Outcome.UNKNOWN
     assert (await backend.inventory()).errors == ()
+
+
+@pytest.mark.parametrize("action", [OFF, REBOOT])
+async def test_unclassified_run_state_is_left_alone_and_named(
+    start: Start, backend: StandaloneBackend, action: int
+) -> None:
+    qemu = start("web.sock", "teleported")
+    result = await backend.execute(action, "web")
+    assert result.outcome is Outcome.FAILED and "qmp/teleported" in result.reason
+    assert (await backend.inventory()).refusals == {UUID: result.reason}
+    assert qemu.process.poll() is None and "system_reset" not in qemu.commands
+
+
+async def test_exit_before_the_daemon_started_is_no_evidence(tmp_path: Path) -> None:
+    hypervisor = QmpHypervisor(str(tmp_path))
+    assert await hypervisor.find_ending(Machine("web", UUID, is_on=False)) is Ending.UNKNOWN
+    await hypervisor.close()

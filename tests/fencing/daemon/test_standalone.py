@@ -32,7 +32,6 @@ from unisono.fencing.core.last_runs import (
 )
 from unisono.fencing.daemon import state_files
 from unisono.fencing.daemon.hypervisors.hypervisor import Ending
-from unisono.fencing.daemon.hypervisors.libvirt_hypervisor import read_logged_reason
 from unisono.fencing.daemon.report_exchange import ReportChannel
 from unisono.fencing.daemon.standalone import StandaloneBackend
 from unisono.fencing.daemon.state_files import LastRunsFile
@@ -515,26 +514,6 @@ async def test_failed_write_leaves_no_outdated_record(
     await file.flush()
     assert (await asyncio.to_thread(LastRunsFile, tmp_path, pytest.fail)).stored == file.stored
     assert [line.split()[1] for line in lines] == ["read", "write"]
-
-
-@pytest.mark.parametrize(
-    ("events", "reason"),
-    [
-        ([], "crashed"),
-        (["shutting down, reason=unknown"], "crashed"),
-        (["shutting down, reason=failed"], ""),
-        (["shutting down, reason=saved"], "saved"),
-        (["initiating migration"], ""),
-        (["initiating migration", "shutting down, reason=daemon"], ""),
-        (["initiating migration", "shutting down, reason=migrated"], "migrated"),
-        (["starting up\n-uuid another", "shutting down, reason=destroyed"], ""),
-    ],
-)
-def test_reason_is_read_from_libvirts_log(tmp_path: Path, events: list[str], reason: str) -> None:
-    log, lines = tmp_path / "log", [f"starting up libvirt\n-uuid {UUID} \\", *events]
-    assert not read_logged_reason(log, UUID)
-    log.write_text("".join(f"2026-01-01 10:00:00.000+0000: {line}\n" for line in lines))
-    assert read_logged_reason(log, UUID) == reason
 
 
 def test_formats_are_unchanged() -> None:

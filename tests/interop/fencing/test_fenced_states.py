@@ -11,7 +11,7 @@ from tests.interop.fencing.fencing_host import OURS, FencingHost
 from tests.interop.fencing.libvirt_host import TOOLS, URI, Libvirtd, processes_of
 from tests.interop.requirements import skip_without
 from tests.rigs.namespaces.network import Network
-from unisono.fencing.daemon.hypervisors.libvirt_hypervisor import _set_directory
+from unisono.fencing.daemon.hypervisors.domain_set import set_directory
 
 CONFIGURATION = f"""fence_virtd {{ listener = "multicast"; backend = "libvirt"; }}
 listeners {{ multicast {{ key_file = "{{key}}"; interface = "eth0"; }} }}
@@ -53,7 +53,7 @@ class Guest:
     @property
     def records(self) -> Path:
         """The directory in which the daemon records saved VMs."""
-        directory = _set_directory(self.host.directory / "instance", "saved-domains", URI)
+        directory = set_directory(self.host.directory / "instance", "saved-domains", URI)
         assert directory is not None
         return directory
 

@@ -398,11 +398,16 @@ def _merge(scans: Collection[Inventory]) -> Inventory:
         vm.identity for scan in scans for vm in scan.machines if vm.identity not in scan.ended
     )
     migrated = frozenset(identity for scan in scans for identity in scan.migrated).difference(
-        running,
+        # The process that a migration has left behind does not count, or fencing its host would
+        # pass for fencing the VM.
+        running - {identity for scan in scans for identity in scan.migrated & scan.migrating},
         *(scan.ended for scan in scans),  # it may have moved between these hypervisors
     )
     departures = {key: "".join(scan.departures.get(key, "") for scan in scans) for key in migrated}
-    return Inventory(tuple(machines), errors, saved, migrating, ended, migrated, departures)
+    refusals = {key: text for scan in scans for key, text in scan.refusals.items()}
+    return Inventory(
+        tuple(machines), errors, saved, migrating, ended, migrated, departures, refusals
+    )
 
 
 async def _scan_hypervisor(hypervisor: Hypervisor) -> Inventory:

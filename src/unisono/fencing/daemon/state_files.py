@@ -38,6 +38,7 @@ HOST_NAME_FILE: Final = "host-name"
 _DATA_FILES: Final = (
     "owners.json", REPLAY_FILE,
     NEIGHBOURS_FILE, "saved-domains-*", "discarded-images-*",
+    "seen-domains-*", "migrated-domains-*",
     "hook-unused",
     "owners-copy.json", "autostart.json",
     LAST_RUNS_FILE, HOST_NAME_FILE,

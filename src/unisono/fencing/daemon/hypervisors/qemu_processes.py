@@ -1,5 +1,6 @@
-"""Finds QEMU processes through /proc, for when a monitor or libvirtd has lost track of them."""
+"""Finds QEMU processes, for when a monitor or libvirtd has lost track of them."""
 
+import errno
 import os
 import re
 import stat
@@ -59,18 +60,24 @@ def normalize_uuid(uuid: str) -> str:
 
 
 def read_command_line(pid: int) -> CommandLine:
-    """Return a process's command line, which is empty for a zombie; raise OSError if it is gone."""
-    program, *arguments = os.fsdecode(Path(f"/proc/{pid}/cmdline").read_bytes()).split("\0")
+    """Return a process's command line; raise OSError if it is gone or hidden."""
+    import psutil  # slow to import
+
+    try:
+        program, *arguments = psutil.Process(pid).cmdline() or [""]
+    except psutil.Error as error:
+        raise OSError(errno.ENOENT, os.strerror(errno.ENOENT)) from error
     return CommandLine(pid, program, tuple(arguments))
 
 
 def qemu_processes() -> Iterator[CommandLine]:
     """Yield the QEMU processes that this process can see; raise OSError if it cannot look."""
-    for entry in Path("/proc").iterdir():
-        if entry.name.isdigit():
-            with suppress_unless_exhausted():
-                if (command := read_command_line(int(entry.name))).is_qemu:
-                    yield command
+    import psutil  # slow to import
+
+    for process in psutil.process_iter(["cmdline"]):
+        program, *arguments = process.info["cmdline"] or [""]
+        if (command := CommandLine(process.pid, program, tuple(arguments))).is_qemu:
+            yield command
 
 
 def explain_impostor(uid: int, directory: Path) -> str:

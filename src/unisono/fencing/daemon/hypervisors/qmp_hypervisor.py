@@ -40,19 +40,21 @@ from unisono.fencing.daemon.hypervisors.qemu_processes import (
     read_credentials,
     sees_other_directory,
 )
+from unisono.fencing.daemon.hypervisors.states import (
+    ABORTED_HANDOVER,
+    UNCLASSIFIED_TEXT,
+    Meaning,
+    State,
+    classify_qemu,
+)
 from unisono.fencing.limits import FENCING_MACHINES_MAX
 
 RETRY_SECONDS: Final = 2.0
 """Delay before an unresponsive socket is probed again."""
 POLL_INTERVAL_SECONDS: Final = 0.01
-HANDOVER_STATES: Final = ("inmigrate", "finish-migrate")
-"""QEMU run states in which it is still open which end of a migration will run the VM."""
 HANDOVER_SECONDS_MAX: Final = 2.0
-MIGRATED_STATES: Final = (*HANDOVER_STATES, "postmigrate")
-"""QEMU run states in which the VM has migrated away or has not yet arrived."""
-ABORTED_MIGRATIONS: Final = ("cancelling", "cancelled", "failed")
-ABORTED: Final = "migration-aborted"
-"""Our run state for a stopped VM whose outgoing migration was aborted during the handover."""
+OWNING: Final = (Meaning.RUNNING, Meaning.HALTED)
+"""The states in which the VM has neither migrated away nor has yet to arrive."""
 STATE_SECONDS_MAX: Final = 0.5
 """How long an inventory waits for run states, so that a hung VM does not block the others."""
 QUIT_SECONDS_MAX: Final = 5.0
@@ -120,6 +122,8 @@ class QmpHypervisor:
         """The pidfds of the processes that were last seen at the idle end of a migration, each with
         whether it is known to have sent the VM away.
         """
+        self._refusals: dict[int, str] = {}
+        """Why `stop` would fail in each process's latest state, or "", by pidfd."""
         self._token = os.urandom(8).hex()
         """Makes a pidfd unique across restarts, so that it can serve as the mark of a migration."""
         self._stopped: set[int] = set()
@@ -173,7 +177,11 @@ class QmpHypervisor:
         sources = (self._known[each] for each, has_sent in self._handed_over.items() if has_sent)
         marks = {each.machine.identity: f"{self._token}/{each.descriptor}" for each in sources}
         errors = tuple(self._unresponsive.values())
-        return Inventory(machines, errors, frozenset(), migrating, ended, frozenset(marks), marks)
+        refused = ((self._known[each], text) for each, text in self._refusals.items() if text)
+        refusals = {each.machine.identity: text for each, text in refused if each.is_running}
+        return Inventory(
+            machines, errors, frozenset(), migrating, ended, frozenset(marks), marks, refusals
+        )
 
     async def stop(self, machine: Machine) -> Stopped:
         """End all of the VM's processes; there are two during a migration within the host."""
@@ -197,7 +205,7 @@ class QmpHypervisor:
         return Stopped(was_stopped, has_migrated=bool(results) and not was_stopped)
 
     async def find_ending(self, machine: Machine) -> Ending:
-        """Return HERE, unless the VM was last seen migrating. QEMU leaves no record of its exit."""
+        """Return how the VM was last seen, or UNKNOWN. QEMU leaves no record of its exit."""
         identity = machine.identity
         known = [each for each in self._known.values() if each.machine.identity == identity]
         if not known and identity not in self._superseded:  # it ran before the daemon started
@@ -205,7 +213,9 @@ class QmpHypervisor:
             await self.inventory()
         if self._find(machine):
             raise HypervisorError(f"{self.location}: {machine.name} has a QEMU process")
-        has_left = known and all(each.descriptor in self._handed_over for each in known)
+        if not known:  # it may have migrated while no daemon was watching
+            return Ending.UNKNOWN
+        has_left = all(each.descriptor in self._handed_over for each in known)
         return Ending.MIGRATED if has_left else Ending.HERE
 
     def mark_running_elsewhere(self, uuid: str) -> None:
@@ -302,8 +312,10 @@ class QmpHypervisor:
         with suppress(HypervisorError):
             async with _monitor(process) as monitor:
                 state = await _run_state(monitor)
-                is_idle = state in MIGRATED_STATES
-                self._note_handover(process, is_idle=is_idle, has_sent=state == "postmigrate")
+                is_idle, has_sent = state.meaning not in OWNING, state.meaning is Meaning.SENT
+                self._note_handover(process, is_idle=is_idle, has_sent=has_sent)
+                if self._is_known(process):
+                    self._refusals[process.descriptor] = _explain_refusal(process, state)
                 if process.is_incoming and not is_idle:
                     self._forget_sources(process)
                 return is_idle
@@ -400,6 +412,7 @@ class QmpHypervisor:
     def _forget(self, process: _Process) -> None:
         del self._known[process.descriptor]
         self._handed_over.pop(process.descriptor, None)
+        self._refusals.pop(process.descriptor, None)
         self._stopped.discard(process.descriptor)
         self._loop.remove_reader(process.descriptor)
         os.close(process.descriptor)
@@ -426,14 +439,19 @@ async def _quit(process: _Process, *, assume_idle: bool) -> bool:
     """
     # The driver closes its own pidfd as soon as the VM has a new process.
     process = process._replace(descriptor=os.dup(process.descriptor))
-    is_local = not (assume_idle or process.is_incoming)
+    is_local, refusal = not (assume_idle or process.is_incoming), ""
     try:
         with suppress(HypervisorError):  # an unresponsive process is killed below
             async with _monitor(process) as monitor:
-                is_local = await _cancel_migration(monitor) not in (*MIGRATED_STATES, ABORTED)
+                state = await _cancel_migration(monitor)
+                is_local = state.meaning in OWNING and state is not ABORTED_HANDOVER
+                if refusal := _explain_refusal(process, state):  # an exit would erase the doubt
+                    raise HypervisorError(refusal)
                 with suppress(HypervisorError):  # QEMU may exit before it responds
                     await monitor.execute("quit")
             await _wait_for_exit(process)
+        if refusal:
+            raise HypervisorError(refusal)
         with suppress(ProcessLookupError):
             pidfd_send_signal(process.descriptor, signal.SIGKILL)
     except PermissionError as error:
@@ -442,6 +460,11 @@ async def _quit(process: _Process, *, assume_idle: bool) -> bool:
     finally:
         os.close(process.descriptor)
     return is_local
+
+
+def _explain_refusal(process: _Process, state: State) -> str:
+    is_known = state.meaning is not Meaning.UNCLASSIFIED
+    return "" if is_known else UNCLASSIFIED_TEXT.format(process.machine.name, state.name)
 
 
 async def _wait_for_exit(process: _Process) -> None:
@@ -466,17 +489,17 @@ async def _monitor(process: _Process) -> AsyncIterator[Qmp]:
         yield monitor
 
 
-async def _cancel_migration(monitor: Qmp) -> object:
+async def _cancel_migration(monitor: Qmp) -> State:
     """Cancel any outgoing migration, which could keep the VM alive, and return the run state."""
     await monitor.execute("migrate_cancel")
     return await _run_state(monitor)
 
 
-async def _await_handover(monitor: Qmp) -> object:
+async def _await_handover(monitor: Qmp) -> State:
     """Cancel any outgoing migration, and return the run state once the outcome is settled."""
     state = await _cancel_migration(monitor)
     deadline = asyncio.get_running_loop().time() + HANDOVER_SECONDS_MAX
-    while state in HANDOVER_STATES and asyncio.get_running_loop().time() < deadline:
+    while state.meaning is Meaning.HANDOVER and asyncio.get_running_loop().time() < deadline:
         await asyncio.sleep(POLL_INTERVAL_SECONDS)
         state = await _run_state(monitor)
     return state
@@ -484,36 +507,22 @@ async def _await_handover(monitor: Qmp) -> object:
 
 async def _reset(monitor: Qmp) -> bool:
     """Reset the VM and let it run; return False if it has migrated away."""
-    if await _await_handover(monitor) in MIGRATED_STATES:
+    if (await _await_handover(monitor)).meaning not in OWNING:
         return False
     await monitor.execute("system_reset")
     await monitor.await_event("RESET")
     state = await _await_handover(monitor)  # a migration may have started in the meantime
-    if state in MIGRATED_STATES:
+    if state.meaning not in OWNING:
         return False
-    if state != "running":
+    if state.meaning is not Meaning.RUNNING:
         await monitor.execute("cont")  # it was paused or had panicked
     return True
 
 
-async def _run_state(monitor: Qmp) -> object:
-    """Return QEMU's run state, corrected so that "postmigrate" means that the VM has migrated.
-
-    A reset turns every stopped state into "prelaunch", and only the record of the last migration
-    then distinguishes a source from a paused VM. A destination's record has no duration, and a
-    snapshot leaves one with a duration of zero.
-
-    Conversely, an aborted handover leaves a stopped VM in "postmigrate", where QEMU would have
-    resumed a running one. Its process usually holds the only copy.
-    """
-    state = (await monitor.execute("query-status")).get("status")
-    if state in ("prelaunch", "postmigrate"):
-        migration = await monitor.execute("query-migrate")
-        if migration.get("status") == "completed" and migration.get("total-time"):
-            return "postmigrate"
-        if state == "postmigrate" and migration.get("status") in ABORTED_MIGRATIONS:
-            return ABORTED
-    return state
+async def _run_state(monitor: Qmp) -> State:
+    status = await monitor.execute("query-status")
+    may_have_sent = status.get("status") in ("prelaunch", "postmigrate")
+    return classify_qemu(status, await monitor.execute("query-migrate") if may_have_sent else {})
 
 
 async def _identify(path: Path) -> _Process:
