@@ -19,6 +19,7 @@ from cryptography import x509
 
 from tests.containers.test_chart import CHART, find_pods, render
 from tests.rigs.processes.members import SECONDS_MAX, MemberCluster
+from tests.support.large_store import DATA_BYTES, large_store
 from unisono import blocking
 from unisono.cli.demo.local_cluster import make_key
 from unisono.store.wire.permissions import SINGLE_USE_URI
@@ -186,3 +187,15 @@ def test_backup_uses_credentials_for_a_single_use_and_a_day(
     assert certificate.not_valid_after_utc <= datetime.now(UTC) + timedelta(days=1)
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     assert SINGLE_USE_URI in names.get_values_for_type(x509.UniformResourceIdentifier)
+
+
+@pytest.mark.slow
+def test_backup_of_a_large_store_through_a_backup_member(
+    common: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(os, "sync", lambda: None)
+    with large_store() as store:
+        common.KEY_FILE, common.CONNECT_SECONDS = store.cluster.key_file, SECONDS_MAX
+        run(find_command("CronJob", "shop-backup", "backup.schedule=@daily"), store.find_url()[0])
+    assert (tmp_path / "latest").stat().st_size > DATA_BYTES

@@ -74,7 +74,9 @@ def request(options: Namespace, method: str, arguments: tuple[object, ...], resu
 
 
 def download(options: Namespace, ticket: bytes) -> Iterator[bytes]:
-    """Yield the parts of the result for which a request has returned a ticket."""
+    """Yield the parts of the result for which the last request has returned a ticket."""
+    if options.client:  # no other member knows the ticket, so wait for this one if it is slow
+        options.client._session.core.channel.stays = True
     numbers = count()
     while part := request(options, "download", (ticket, next(numbers)), bytes):
         yield part

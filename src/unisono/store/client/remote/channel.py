@@ -276,6 +276,8 @@ class Channel:
         """The ID of the last `Resume`."""
         self.trusted_until = -inf
         """The time after which the member has to answer a `ping` before it gets a write."""
+        self.stays = False
+        """Whether its member has state that the calls need, so that no other can replace it."""
         self.needs_scout = False
         """Whether it would have left its member by now, if it knew of another."""
         self.due = inf
@@ -299,7 +301,7 @@ class Channel:
         if self.is_ready or (self.is_greeted and not self.status.lacks_majority):
             return False
         tried = {*self.problems, *[self.target] * self.is_greeted}
-        return tried.issuperset(self._roster.list_targets())
+        return tried.issuperset(self._list_targets())
 
     @property
     def reports_outage(self) -> bool:
@@ -341,7 +343,7 @@ class Channel:
 
     def move_to(self, target: Target) -> None:
         """Change members after the next answer that leaves none outstanding."""
-        self._watch.successor = target
+        self._watch.successor = None if self.stays else target
 
     def refresh(self) -> None:
         """Forget which members have failed, because that was too long ago."""
@@ -437,7 +439,7 @@ class Channel:
         if isinstance(error, TimeoutError) and not self.is_greeted:
             self._slowness = min(2 * self._slowness, SLOWNESS_MAX)
         self._disconnect()
-        targets = self._roster.list_targets()
+        targets = self._list_targets()
         is_round_over = len(self._failures) >= len(targets)
         if is_round_over:
             self._end_round()
@@ -464,7 +466,7 @@ class Channel:
         watch.stalled = watch.stalled + 1 if is_owed else 0
         self._is_idle = self.is_ready and not (is_owed or watch.is_pinging)
         self.due = self._now() + TICK_SECONDS * (IDLE_TICKS if self._is_idle else 1)
-        problem, members = self.status.problem or _STOPPING, len(self._roster.list_targets())
+        problem, members = self.status.problem or _STOPPING, len(self._list_targets())
         if error := watch.judge(problem, self._factor, self._slowness, has_alternative=members > 1):
             self.is_ready = False
             self.on_failure(error)
@@ -518,6 +520,9 @@ class Channel:
             self.on_failure(_Refused(refusal.reason))
 
     # -- reconnection ------------------------------------------------------------------------------
+
+    def _list_targets(self) -> list[Target]:
+        return [self.target] if self.stays else self._roster.list_targets()
 
     def _dial(self) -> None:
         self._watch, self.due = _Watch(), self._now() + TICK_SECONDS

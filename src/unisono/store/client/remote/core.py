@@ -378,12 +378,14 @@ class ClientCore:
 
     def on_answer(self, answer: messages.Reply | messages.Failed) -> None:
         """Handle the outcome of a request. Raises WireError."""
-        if not self.channel.status.is_primary:
+        query = self._asked.get(answer.id)
+        # A member answers for its own state, so an inspection gains nothing from a move.
+        if not (self.channel.status.is_primary or (query and query.kind == _ADMIN)):
             self.scout.answers_left -= 1
             self._has_chores |= self.scout.answers_left <= 0
         if type(answer) is messages.Reply and answer.index > self.index:
             self.index = answer.index
-        if (query := self._asked.get(answer.id)) is None:
+        if query is None:
             (self.keeper if answer.id in self.keeper.detours else self.writer).on_answer(answer)
             return
         if (self.writer.sent or self.writer.queue) and self._is_premature(query):
