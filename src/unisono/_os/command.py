@@ -8,9 +8,12 @@ pipe produce at most a one-line message, never a traceback.
 import argparse
 import io
 import os
+import stat
 import sys
 from collections.abc import Callable, Mapping
 from typing import Final, NoReturn, TypeVar
+
+from unisono._base.errors import UsageError
 
 EXIT_FAILED: Final = 1
 EXIT_USAGE: Final = 2
@@ -135,6 +138,28 @@ def run_command(name: str, run: Callable[[], int]) -> int:
         sys.stderr.write(f"{name}: {prefix}{error.strerror or error}\n")
         return EXIT_FAILED
     return status
+
+
+def make_output_private() -> None:
+    """Close standard output to other users if it is a regular file, before data is written to it.
+
+    The shell creates such a file under its umask, which usually lets everyone read.
+
+    Raises:
+        UsageError: If the file is open to others, and its mode cannot be changed.
+    """
+    try:
+        mode = os.fstat(descriptor := sys.stdout.fileno()).st_mode
+    except (AttributeError, io.UnsupportedOperation):  # it is closed, or is kept in memory
+        return
+    if stat.S_ISREG(mode) and mode & (stat.S_IRWXG | stat.S_IRWXO):
+        try:
+            os.fchmod(descriptor, mode & stat.S_IRWXU)
+        except OSError as error:
+            raise UsageError(
+                f"standard output is a file with mode {stat.S_IMODE(mode):04o}, which cannot be "
+                f"made private ({error.strerror}): create it under `umask 077`, or use a pipe"
+            ) from error
 
 
 def _discard_output() -> None:

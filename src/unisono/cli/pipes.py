@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from unisono._base.errors import UsageError
+from unisono._os.command import make_output_private
 
 
 def is_pipe(file: Path | None) -> bool:
@@ -24,6 +25,7 @@ def write_output(parts: Iterable[bytes]) -> int:
     """Write to standard output, and return the size. Raises UsageError for a terminal."""
     if sys.stdout is None or sys.stdout.isatty():
         raise UsageError("standard output must be a pipe or a file: redirect it, and do not use -t")
+    make_output_private()
     # With PYTHONUNBUFFERED, `sys.stdout.buffer` may write only part of the data.
     with open(sys.stdout.fileno(), "wb", closefd=False) as stream:
         return sum(map(stream.write, parts))

@@ -26,6 +26,7 @@ from unisono._os.command import (
     EXIT_UNHEALTHY,
     CommandParser,
     between,
+    make_output_private,
     printable,
     report_error,
 )
@@ -310,6 +311,7 @@ def _objects(options: Namespace) -> _Outcome:
 
 
 def _show(options: Namespace) -> _Outcome:
+    make_output_private()
     if ticket := _ask(options, "show", (options.object,), bytes):
         text = b"".join(download(options, ticket)).decode()
     else:

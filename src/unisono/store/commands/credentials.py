@@ -12,7 +12,13 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import ConfigError, UnisonoError
-from unisono._os.command import EXIT_FAILED, CommandParser, between, report_error
+from unisono._os.command import (
+    EXIT_FAILED,
+    CommandParser,
+    between,
+    make_output_private,
+    report_error,
+)
 from unisono._os.linux.files import write_atomically
 from unisono._os.linux.key_file import choose_key, read_cluster_key
 from unisono.store.commands.member.command import VARIABLE_PREFIX
@@ -129,6 +135,7 @@ def _issue(options: argparse.Namespace) -> tuple[dict[str, object], str]:
         options.name, expires, permissions, is_single_use=options.single_use
     )
     if is_piped := options.output == "-":
+        make_output_private()
         print(data.decode(), end="", flush=True)
     else:
         _write(path, data, replace=options.force)

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
-from unisono._os.command import CommandParser
+from unisono._os.command import CommandParser, make_output_private
 from unisono.store.client.aio.job_queue import Queue
 from unisono.store.client.entries import Job
 from unisono.store.commands.client_command import STATUSES, Call, add_connection, run_client
@@ -45,6 +45,8 @@ def run(arguments: Sequence[str]) -> int:
 
 
 async def _run(options: argparse.Namespace, call: Call) -> int:
+    if options.action == "list":
+        make_output_private()
     queue, wanted, found = await call.client.open(options.queue, Queue), {*options.ids}, []
     call.limit.reschedule(None)  # each call has a deadline
     async for job in queue.failed():

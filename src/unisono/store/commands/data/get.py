@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
-from unisono._os.command import CommandParser, printable
+from unisono._os.command import CommandParser, make_output_private, printable
 from unisono.store.client.aio.dictionary import Dict
 from unisono.store.commands.client_command import Call, run_client
 from unisono.store.commands.data import common
@@ -33,6 +33,7 @@ def run(arguments: Sequence[str]) -> int:
 
 
 async def _get(options: argparse.Namespace, call: Call) -> int:
+    make_output_private()
     table = await call.client.open(options.dict, Dict)
     call.limit.reschedule(None)  # the reader of the output may be slow
     if options.prefix or options.key is None:

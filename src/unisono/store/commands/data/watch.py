@@ -7,7 +7,13 @@ from functools import partial
 from typing import Final
 
 from unisono._base.errors import Compacted
-from unisono._os.command import EXIT_INTERRUPTED, CommandParser, between, report_error
+from unisono._os.command import (
+    EXIT_INTERRUPTED,
+    CommandParser,
+    between,
+    make_output_private,
+    report_error,
+)
 from unisono.store.client.aio.dictionary import Dict
 from unisono.store.client.entries import KeyEvent
 from unisono.store.commands.client_command import Call, run_client
@@ -55,6 +61,7 @@ def run(arguments: Sequence[str]) -> int:
 
 
 async def _watch(options: argparse.Namespace, call: Call) -> int:
+    make_output_private()
     table = await call.client.open(options.dict, Dict)
     events = await table.watch(options.key or "", after=options.after)
     call.limit.reschedule(None)
