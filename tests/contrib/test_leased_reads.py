@@ -48,14 +48,15 @@ def reads(store: Store, monkeypatch: pytest.MonkeyPatch) -> Iterator[set[bool]]:
 @pytest.mark.parametrize(
     ("query", "option", "expected"),
     [
-        ("", None, LEASED),
+        ("", None, CONFIRMED),
+        ("&reads=leased", None, LEASED),
         ("", "linearizable", CONFIRMED),
         ("&reads=leased", "linearizable", CONFIRMED),
         ("&reads=linearizable", None, CONFIRMED),
         ("&reads=linearizable", "leased", LEASED),
     ],
 )
-def test_cache_uses_the_lease_unless_turned_off(
+def test_cache_uses_the_lease_only_if_asked(
     store: Store, reads: set[bool], query: str, option: str | None, expected: set[bool]
 ) -> None:
     cache = UnisonoCache(f"{store.url}?timeout=60{query}", {"OPTIONS": {"READS": option}})

@@ -93,8 +93,8 @@ class UnisonoCache(BaseCache):
     `with` block of a `unisono.Lock` on the same cluster, writes are fenced like any other.
     All threads of a process share their clients, and a forked child opens its own.
 
-    Entries are read under the primary's lease, unless `OPTIONS["READS"]`, or else the URL, says
-    "linearizable". Locks, entries in the `with` block of a lock, and `SessionStore` never are.
+    Reads are linearizable. If `OPTIONS["READS"]`, or else the URL, says "leased", the primary
+    answers them alone, except for locks, entries in the `with` block of a lock, and `SessionStore`.
 
     Values are pickled, so every client that can write to the cluster can run code in the
     processes that read the cache. Members never unpickle them.
@@ -126,7 +126,7 @@ class UnisonoCache(BaseCache):
         except blocking.UsageError as error:
             raise ImproperlyConfigured(f"LOCATION: {error}") from error
         self._seconds = url.choose_timeout(options["REQUEST_TIMEOUT"])
-        self._reads = options["READS"] or url.reads or "leased"
+        self._reads = options["READS"] or url.reads or "linearizable"
         self._limits = Limits(options["MAX_ENTRIES"], options["MAX_BYTES"], self._cull_frequency)
 
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
