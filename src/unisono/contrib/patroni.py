@@ -86,7 +86,9 @@ class Unisono(dcs.AbstractDCS):  # type: ignore[misc]  # Patroni is not installe
         return self._ttl
 
     def set_ttl(self, ttl: int) -> None:
-        """Use `ttl` from the next renewal on."""
+        """Use `ttl` from the next renewal on, and bring that renewal forward."""
+        if ttl != self._ttl:  # the keys have the old one, which a new `loop_wait` may exceed
+            self.event.set()
         self._ttl = ttl
 
     def set_retry_timeout(self, retry_timeout: int) -> None:

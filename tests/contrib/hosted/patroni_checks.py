@@ -246,3 +246,12 @@ def test_reads_are_never_leased() -> None:
 
 def test_urls() -> None:
     check_urls(lambda url: get_dcs({"unisono": {"members": url}, "scope": "s", "name": "a"}))
+
+
+def test_new_ttl_ends_the_sleep(local):
+    """Patroni would otherwise sleep for the new `loop_wait`, while its key has the old `ttl`."""
+    dcs = node(local, "first", ttl=5, loop_wait=1, patronictl=True)  # no watch can wake it
+    dcs.reload_config({"ttl": 5, "loop_wait": 1, "retry_timeout": 2})
+    assert not dcs.watch(None, 0)
+    dcs.reload_config({"ttl": 30, "loop_wait": 10, "retry_timeout": 10})
+    assert dcs.watch(None, 0)
