@@ -10,7 +10,7 @@ from celery import Celery, group
 import unisono.contrib.celery  # noqa: F401  # registers the transport
 
 app = Celery(broker=os.environ["BENCH_URL"], backend=os.environ["BENCH_URL"])
-app.conf.task_acks_late = True
+app.conf.task_acks_late = not os.environ.get("BENCH_ACKS_EARLY")
 
 
 @app.task(name="double")

@@ -41,8 +41,11 @@ SETTLE_SECONDS: Final = 15
 class Deployment:
     """Prefork workers and callers, which prefer the servers' addresses in turn."""
 
-    def __init__(self, stack: ExitStack, servers: Servers, urls: list[str], *options: str) -> None:
+    def __init__(
+        self, stack: ExitStack, servers: Servers, urls: list[str], *options: str, **variables: str
+    ) -> None:
         self._stack, self._urls, self.servers = stack, urls, servers
+        self._variables = variables
         worker = "celery", "-q", "-A", APP, "worker", f"-c{CONCURRENCY}", "-lERROR", *options
         self.workers = [self._start(n, *worker, f"-nw{n}") for n in range(WORKERS)]
         self.callers = [self._start(n, APP) for n in range(CALLERS)]
@@ -51,6 +54,7 @@ class Deployment:
     def _start(self, number: int, *command: str) -> Process:
         url, pipe = self._urls[number % len(self._urls)], subprocess.PIPE
         variables = {"BENCH_URL": url, "PYTHONPATH": f"{self.servers.library}:{ROOT}"}
+        variables |= self._variables
         python, pipes = (sys.executable, "-Wignore", "-m"), {"stdin": pipe, "stdout": pipe}
         program = running(*python, *command, variables=variables, process_group=0, **pipes)
         return self._stack.enter_context(program)
@@ -95,7 +99,7 @@ def _wait_for_lines(file: Path, count: int, patience: float) -> float:
     return time.monotonic() - start
 
 
-def deploy(stack: ExitStack, product: str, plan: Plan, *flags: str) -> Deployment:
+def deploy(stack: ExitStack, product: str, plan: Plan, *flags: str, **variables: str) -> Deployment:
     """Start a product's servers, and Celery on top of them."""
     directory = Path(stack.enter_context(TemporaryDirectory(dir=plan.data)))
     launcher = Launcher(stack, directory)
@@ -108,7 +112,7 @@ def deploy(stack: ExitStack, product: str, plan: Plan, *flags: str) -> Deploymen
             cluster.ready(SECONDS_MAX)
     known = servers.addresses
     urls = [f"unisono://{','.join(known[n:] + known[:n])}" for n in range(len(known))]
-    return Deployment(stack, servers, urls, *flags)
+    return Deployment(stack, servers, urls, *flags, **variables)
 
 
 def measure(plan: Plan) -> report.Results:
@@ -132,6 +136,23 @@ def report_rates(options: argparse.Namespace) -> None:
     results = measure(options.plan)
     print(report.comparison(results))
     print(report.targets_table(report.list_targets({"celery": results})))
+
+
+def report_claims(options: argparse.Namespace) -> None:
+    """Compare the rates with early and late acknowledgement, and those of another tree's client."""
+    trees = {"this tree": ROOT} | ({"baseline": options.baseline} if options.baseline else {})
+    for mode, is_early in ("early", "1"), ("late", ""):
+        with ExitStack() as stack:
+            start = partial(deploy, stack, report.CURRENT, options.plan, BENCH_ACKS_EARLY=is_early)
+            systems = {x: start(PYTHONPATH=f"{trees[x].resolve()}/src:{ROOT}") for x in trees}
+            for load, size in LOADS.items():
+                run = partial(Deployment.measure_rate, size=size, seconds=options.seconds)
+                runs = alternate(systems, run, options.repeats)
+                rates = {name: [each["tasks/s"] for each in runs[name]] for name in runs}
+                parts = [f"{name} {statistics.median(rates[name]):.0f}/s" for name in rates]
+                if options.baseline:
+                    parts.append(Ratio.of(rates["this tree"], rates["baseline"]).describe())
+                print(f"{mode} acknowledgement, {load}: {', '.join(parts)}", flush=True)
 
 
 def report_takeover(options: argparse.Namespace) -> None:
@@ -190,6 +211,7 @@ def compare_first_sends(urls: dict[str, str], library: Path) -> None:
 def main() -> None:
     reports = {
         "rates": report_rates,
+        "claims": report_claims,
         "takeover": report_takeover,
         "idle": report_idle,
         "first-send": report_first_send,
@@ -201,6 +223,7 @@ def main() -> None:
     parser.add_argument(
         "--patience", type=float, default=120, help="seconds to wait for a takeover"
     )
+    parser.add_argument("--baseline", type=Path, help="another checkout, for --only claims")
     parser.add_argument("--data", type=Path, default=DATA, help="parent of the data directories")
     parser.add_argument("--programs", type=Path, default=DOWNLOADS, help="where Redis is unpacked")
     options = parser.parse_args()

@@ -1,6 +1,7 @@
 """The application that the tests' workers run. It reaches Unisono through its settings alone."""
 
 import os
+import signal
 import time
 from pathlib import Path
 from typing import Any
@@ -31,3 +32,14 @@ def gated(directory: str, name: str) -> str:
     while not Path(directory, "open").exists():
         time.sleep(0.05)
     return name
+
+
+@app.task(name="early", acks_late=False, ignore_result=True)
+def early(directory: str, name: str, body: str = "") -> None:
+    """Record the run. If it is `fatal`, kill the worker, as a lack of memory would."""
+    with Path(directory, name).open("a") as file:
+        print(os.getpgrp(), file=file)
+    if name == "fatal":
+        os.killpg(0, signal.SIGKILL)
+    while name == "gated" and not Path(directory, "open").exists():
+        time.sleep(0.05)

@@ -14,11 +14,12 @@ import pytest
 from celery import Celery, exceptions
 from celery.app.task import Context
 from celery.app.trace import build_tracer
-from celery.schedules import crontab
+from celery.schedules import crontab, schedule
 from kombu import Exchange, Queue
 from kombu.exceptions import OperationalError
 
 from tests.rigs.processes.programs import wait_until
+from tests.support.time_zones import EAST, WEST, local_zone
 from unisono import blocking
 from unisono.contrib._celery import store as store_module
 from unisono.contrib._celery import transport
@@ -295,6 +296,20 @@ def test_crowded_worker_leaves_countdowns_in_the_store(
     store.advance(900)
     drain(channel)
     assert [each.headers["task"] for each in received] == ["held", "due", "returned"]
+
+
+@pytest.mark.parametrize("zone", [WEST, EAST])
+def test_eta_without_a_zone_is_in_utc(
+    app: Celery, channel: Any, monkeypatch: pytest.MonkeyPatch, zone: str
+) -> None:
+    monkeypatch.setattr(transport, "HELD_MAX", 0)
+    now = datetime.now(UTC).replace(tzinfo=None)
+    for name, hours in ("later", 1), ("due", -1):
+        app.send_task(name, eta=now + timedelta(hours=hours))
+    received = consume(channel, Queue("celery"))
+    with local_zone(zone):
+        drain(channel, 2)
+    assert [each.headers["task"] for each in received] == ["due"]
 
 
 def test_waiting_messages_can_be_listed(channel: Any, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -624,6 +639,19 @@ def test_beats_send_each_run_once_across_a_deployment(app: Celery, channel: Any)
     assert tick(channel, 90, old, new) == []
     assert tick(channel, 120, old) == ["both"]
     assert tick(channel, 130, start_beat(app, 130, both=60, added=60)) == ["added"]
+
+
+def test_beats_in_two_zones_agree_on_times_without_one(app: Celery, channel: Any) -> None:
+    def count_runs(zone: str, seconds: float) -> int:
+        now = START.replace(tzinfo=None) + timedelta(seconds=seconds)
+        often = schedule(60, nowfun=lambda: now, app=app)
+        app.conf.beat_schedule = {"sync": {"task": "sync", "schedule": often}}
+        with local_zone(zone):
+            Scheduler(app).tick()
+        return len(pop_all(channel))
+
+    steps = (EAST, 0), (WEST, 30), (EAST, 60), (WEST, 90), (WEST, 120)
+    assert [count_runs(*step) for step in steps] == [0, 0, 1, 0, 1]
 
 
 def test_beat_ignores_a_run_in_the_future(app: Celery, channel: Any) -> None:

@@ -14,10 +14,11 @@ import pytest
 from celery import chord
 from kombu.exceptions import OperationalError
 
-from tests.contrib.celery_app import app, echo, gated
+from tests.contrib.celery_app import app, early, echo, gated
 from tests.rigs.processes.members import MemberCluster, members
 from tests.rigs.processes.programs import Process, running, wait_until
-from unisono.contrib._common import close_connections
+from unisono import blocking
+from unisono.contrib._common import close_connections, find_connection
 from unisono.testing import Store
 
 pytestmark = pytest.mark.long
@@ -64,6 +65,9 @@ class Site:
 
     def task(self, name: str) -> Any:
         return gated.si(str(self._directory), name)
+
+    def early_task(self, name: str, body: str = "") -> Any:
+        return early.si(str(self._directory), name, body)
 
     def runs(self, name: str) -> list[int]:
         return [*map(int, self.read(name).split())]
@@ -135,6 +139,73 @@ def test_outage_loses_and_repeats_nothing(site: Site, pool: str) -> None:
     assert echo.delay(1).get(timeout=90) == 1
     assert ask("a", "ping")
     assert [len(site.runs(name)) for name in ("first", "next", "later", "body")] == [1, 1, 1, 1]
+
+
+@pytest.mark.parametrize(
+    "body", ["", pytest.param("x" * 600_000, marks=pytest.mark.slow)], ids=["small", "large"]
+)
+@pytest.mark.parametrize("pool", POOLS)
+def test_early_task_that_kills_its_worker_starts_once(site: Site, pool: str, body: str) -> None:
+    """The task behind it is prefetched, and must survive."""
+    site.start_store()
+    site.early_task("fatal", body).delay()
+    site.early_task("next").delay()
+    first = site.start("a", "worker", "-P", pool, "-c1", "--without-mingle")
+    assert first.wait(60) == -signal.SIGKILL
+    jobs = find_connection().open("celery/queue/celery", blocking.Queue)
+    wait_until(lambda: not [*jobs.reserved()])
+    second = site.start("b", "worker", "-P", pool, "-c1", "--without-mingle")
+    wait_until(lambda: second.poll() or (site.runs("next") and not jobs.count()))
+    assert (site.runs("fatal"), site.runs("next")) == ([first.pid], [second.pid])
+    assert not find_connection().open("celery/messages", blocking.Dict).count()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("pool", POOLS)
+def test_early_task_waits_through_an_outage(site: Site, pool: str) -> None:
+    """Its claim is in flight for longer than a lease, and than the task's time limit."""
+    cluster = site.start_members()
+    site.early_task("gated").delay()
+    site.early_task("limited").set(time_limit=5).delay()
+    site.early_task("last").delay()
+    site.start("a", "worker", "-P", pool, "-c1", "--without-mingle")
+    wait_until(lambda: site.runs("gated"))
+    cluster.kill(1, 2)
+    site.open_gate()
+    time.sleep(LONGER_THAN_A_LEASE)
+    assert not site.runs("limited")
+    cluster.start(1, 2)
+    wait_until(lambda: site.runs("limited") and site.runs("last"))
+    assert echo.delay(1).get(timeout=90) == 1
+    assert [len(site.runs(name)) for name in ("gated", "limited", "last")] == [1, 1, 1]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("pool", ["prefork", "gevent"])
+def test_early_task_keeps_its_time_limit(site: Site, pool: str) -> None:
+    site.start_store()
+    site.early_task("gated").set(time_limit=1).delay()
+    site.start("a", "worker", "-P", pool, "-c1", "--without-mingle")
+    wait_until(lambda: "Hard time limit (1s) exceeded" in site.read("a"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("pool", POOLS)
+def test_frozen_worker_does_not_start_what_has_moved(site: Site, pool: str) -> None:
+    site.start_store()
+    for name in "gated", "prefetched":
+        site.early_task(name).delay()
+    first = site.start("a", "worker", "-P", pool, "-c1", "--without-mingle")
+    wait_until(lambda: site.runs("gated"))
+    os.killpg(first.pid, signal.SIGSTOP)
+    second = site.start_worker("b", "solo", "--without-mingle")
+    wait_until(lambda: site.runs("prefetched"))
+    second.terminate()
+    second.wait()
+    site.open_gate()
+    os.killpg(first.pid, signal.SIGCONT)
+    assert echo.delay(1).get(timeout=60) == 1
+    assert (site.runs("gated"), site.runs("prefetched")) == ([first.pid], [second.pid])
 
 
 @pytest.mark.slow

@@ -16,6 +16,7 @@ from tests.contrib.differential.cache import Cache, Extensions
 from tests.contrib.differential.differences import DIFFERENCES
 from tests.contrib.differential.play import Comparison, Subject, start_comparison
 from tests.contrib.differential.results import Results
+from tests.support.time_zones import EAST, WEST, local_zone
 from unisono.contrib._celery import transport
 from unisono.contrib.celery import Backend
 
@@ -41,9 +42,11 @@ def check_agreement(comparison: Comparison, kind: type[Subject], sequences: int)
 
 
 @pytest.mark.interop
+@pytest.mark.parametrize("zone", [WEST, EAST])
 @pytest.mark.parametrize("kind", SHORT_RUNS)
-def test_answers_match_redis(comparison: Comparison, kind: type[Subject]) -> None:
-    check_agreement(comparison, kind, SHORT_RUNS[kind])
+def test_answers_match_redis(comparison: Comparison, kind: type[Subject], zone: str) -> None:
+    with local_zone(zone):
+        check_agreement(comparison, kind, SHORT_RUNS[kind])
 
 
 @pytest.mark.slow

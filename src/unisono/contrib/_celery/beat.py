@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from celery import beat
 from celery.schedules import crontab
+from celery.utils.time import maybe_make_aware
 
 from unisono import blocking
 from unisono.contrib._celery.store import CeleryStore
@@ -52,15 +53,21 @@ class Scheduler(beat.Scheduler):
         runs = cluster.open(name, blocking.Dict[str, float])
         with cluster.lock(f"{name}/{entry.name}"):
             last, now = runs.get(entry.name), entry.default_now()
-            if last is not None and last <= now.timestamp() + _SKEW_SECONDS_MAX:
-                entry.last_run_at = datetime.fromtimestamp(last, now.tzinfo)
+            if last is not None and last <= _to_timestamp(now) + _SKEW_SECONDS_MAX:
+                then = datetime.fromtimestamp(last, now.tzinfo or UTC)
+                entry.last_run_at = then.replace(tzinfo=now.tzinfo)
             if _check_due(entry)[0]:
                 now = entry.default_now()  # an earlier time could leave a crontab due
                 self.logger.info("Scheduler: Sending due task %s (%s)", entry.name, entry.task)
                 self.apply_async(entry, advance=False)
                 entry.last_run_at = now
-            if entry.last_run_at.timestamp() != last:
-                runs.set(entry.name, entry.last_run_at.timestamp())
+            if (latest := _to_timestamp(entry.last_run_at)) != last:
+                runs.set(entry.name, latest)
+
+
+def _to_timestamp(moment: datetime) -> float:
+    """Read a time without a zone as Celery does, so that hosts in different zones agree."""
+    return float(maybe_make_aware(moment).timestamp())
 
 
 def _check_due(entry: Any) -> Any:

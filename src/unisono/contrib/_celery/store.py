@@ -10,6 +10,7 @@ from urllib.parse import parse_qs
 from celery import current_task
 
 from unisono import blocking
+from unisono.contrib._celery.options import check_options
 from unisono.contrib._chunks import LargeValues, ValueTooLarge
 from unisono.contrib._common import find_connection, to_url
 from unisono.store.client.fences import seconds_left
@@ -25,10 +26,13 @@ class CeleryStore:
     """The objects that a URL and a set of transport options name."""
 
     def __init__(self, url: str | None, options: Mapping[str, Any]) -> None:
+        check_options(options)
         self.url = to_url(url)
         parsed = resolve_url(self.url, {})
         # These also apply to the store with which a test replaces the URL.
         self._options = {x: value for x in ("lease", "timeout") if (value := getattr(parsed, x))}
+        if seconds := options.get("socket_timeout"):
+            self._options.setdefault("timeout", seconds)
         if "reads" in parse_qs(self.url.partition("?")[2]):  # UNISONO_URL's is for other clients
             self._options["reads"] = parsed.reads
         self.prefix = f"{options.get('global_keyprefix') or ''}celery/"

@@ -18,29 +18,32 @@ import socket
 import threading
 import time
 from abc import ABC, abstractmethod
-from base64 import b64encode
+from bisect import bisect
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from datetime import datetime
 from fnmatch import fnmatchcase
 from functools import partial
 from itertools import takewhile
 from math import inf
 from types import SimpleNamespace
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 from uuid import uuid4
 
 from celery.signals import worker_ready
+from celery.utils.time import maybe_iso8601, maybe_make_aware
 from kombu.exceptions import OperationalError
 from kombu.transport import virtual
+from kombu.transport.base import to_rabbitmq_queue_arguments
 from kombu.utils import json as kombu_json
-from kombu.utils.encoding import str_to_bytes
+from kombu.utils.encoding import bytes_to_str, str_to_bytes
 
 from unisono import blocking
 from unisono._base.version import VERSION
+from unisono.contrib._celery.claims import Claim
 from unisono.contrib._celery.store import CeleryStore, is_in_worker, persist, persist_in_worker
 from unisono.contrib._chunks import CHUNK_BYTES, is_reference
+from unisono.store.client.sync.job_queue import Reservation
 from unisono.store.client.sync.primitives import Event
 from unisono.store.limits import QUEUES_PER_WAIT_MAX, RESERVATIONS_PER_LEASE_MAX
 
@@ -63,7 +66,6 @@ SUBSCRIBERS: Final = ""
 """The queue of the one binding that stands for all subscriptions to an exchange."""
 _MISTAKES: Final = blocking.UsageError, blocking.PermissionDenied
 """The errors that a new connection would only repeat."""
-_STRATEGIES: Final = "round_robin", "priority", "sorted"
 
 
 class KombuChannel(virtual.Channel):
@@ -72,18 +74,21 @@ class KombuChannel(virtual.Channel):
     do_restore = False  # kombu would publish copies of them
     supports_fanout = True
     queue_order_strategy = "round_robin"
-    from_transport_options = ("queue_order_strategy",)
+    priority_steps = range(10)
+    from_transport_options = (
+        *virtual.Channel.from_transport_options,
+        "priority_steps",
+        "queue_order_strategy",
+    )
 
     def __init__(self, connection: Any, **options: Any) -> None:
         super().__init__(connection, **options)
-        if (strategy := self.queue_order_strategy) not in _STRATEGIES:
-            problem = f"invalid queue_order_strategy {strategy!r}"
-            raise blocking.UsageError(f"{problem}: expected one of {', '.join(_STRATEGIES)}")
         self._store: CeleryStore = connection.store
         self._declared_in = self._store.cluster
         self._notify = connection.notify
         self._subscriptions = connection.subscriptions
         self._auto_deleted: set[str] = set()
+        self._expiring: set[str] = set()
         self._callbacks: dict[str, tuple[Callable[[Any], object], bool]] = {}
         self._turns: deque[str] = deque()
         """The lasting queues that are consumed, in the order in which they are tried."""
@@ -98,9 +103,24 @@ class KombuChannel(virtual.Channel):
 
     # -- queues and bindings -----------------------------------------------------------------------
 
+    def prepare_queue_arguments(self, arguments: Any, expires: Any = None, **_: Any) -> Any:
+        """Add the one argument of a `kombu.Queue` that Redis has. The others are for AMQP."""
+        return to_rabbitmq_queue_arguments(arguments, expires=expires)
+
     def _new_queue(self, queue: str, **options: Any) -> None:
+        if "x-expires" in (options.get("arguments") or {}):
+            self._expiring.add(queue)
         if options.get("auto_delete") or options.get("exclusive"):
             self._auto_deleted.add(queue)
+        else:
+            self._refuse_expiry(queue)
+
+    def _refuse_expiry(self, queue: str) -> None:
+        """Refuse a lasting queue that its owner expects to vanish. It would fill the store."""
+        if queue in self._expiring:
+            self._expiring.remove(queue)
+            problem = f"cannot make queue {queue!r} expire"
+            raise blocking.UsageError(f"{problem}: remove `expires`, and delete it when it is done")
 
     def _has_queue(self, queue: str, **_: Any) -> bool:
         """Fail a passive declaration of an empty queue, which does not exist in Redis either."""
@@ -127,8 +147,9 @@ class KombuChannel(virtual.Channel):
                 data = persist_in_worker(partial(self._store.open_values("messages").load, data))
             if data is not None:  # or it has been acknowledged meanwhile
                 head, _, body = data.partition(b"\n")
-                raw = json.loads(head) | {"body": b64encode(body).decode()}
-                raw["properties"] |= {"body_encoding": "base64", "delivery_tag": str(job.id)}
+                body, encoding = self.encode_body(body, self.body_encoding)
+                raw = json.loads(head) | {"body": bytes_to_str(body)}
+                raw["properties"] |= {"body_encoding": encoding, "delivery_tag": str(job.id)}
                 _mark_redelivery(raw, job)
                 messages.append(json.dumps(raw).encode())
         return messages
@@ -137,6 +158,7 @@ class KombuChannel(virtual.Channel):
         """Store a binding, or subscribe."""
         store, kind = self._store, self.typeof(exchange).type
         if not self._is_subscription(queue, exchange):
+            self._refuse_expiry(queue)
             pattern = "" if kind == "fanout" else routing_key
             persist_in_worker(partial(Bindings(store).add, exchange, queue, pattern, kind))
         elif (key := (exchange, routing_key)) not in self._subscriptions.get(queue, {}):
@@ -156,9 +178,16 @@ class KombuChannel(virtual.Channel):
         """Return the rows of `celery list bindings`."""
         return Bindings(self._store).list_all()
 
+    def exchange_delete(self, exchange: str, **_: Any) -> None:
+        """Delete an exchange and its empty queues. kombu does not know the stored bindings."""
+        for queue in {queue for queue, name, _ in self.list_bindings() if name == exchange}:
+            self.queue_delete(queue, if_empty=True)
+        self.state.exchanges.pop(exchange, None)
+
     def queue_delete(self, queue: str, if_empty: bool = False, **_: Any) -> None:
         """Delete a queue with its bindings and messages."""
         self._auto_deleted.discard(queue)
+        self._expiring.discard(queue)
         if queue in self._subscriptions:
             for source in self._subscriptions.pop(queue).values():
                 source.stop()
@@ -193,16 +222,23 @@ class KombuChannel(virtual.Channel):
         message["properties"]["delivery_info"].update(exchange=exchange, routing_key=routing_key)
         head = kombu_json.dumps({**message, "body": None}, separators=(",", ":"))
         data = b"\n".join([head.encode(), str_to_bytes(message["body"])])
-        priority = self._get_message_priority(message, reverse=True)  # 0 is first, as with Redis
-        route = exchange and partial(Bindings(self._store).route, exchange, routing_key)
+        steps = self.priority_steps
+        step = steps[bisect(steps, self._get_message_priority(message)) - 1]
+        priority = max(self.max_priority - step, 0)  # 0 is first, as with Redis
         try:
-            for queue in persist_in_worker(route) if route else [routing_key]:
+            for queue in self._route(exchange, routing_key) if exchange else [routing_key]:
                 if queue == SUBSCRIBERS:
                     persist_in_worker(partial(broadcast, self._store, exchange, routing_key, data))
                 else:
                     persist_in_worker(partial(self._enqueue, queue, data, priority))
         except blocking.QuotaExceeded as error:
             raise OperationalError(str(error)) from error
+
+    def _route(self, exchange: str, routing_key: str) -> Iterable[str]:
+        queues = persist_in_worker(partial(Bindings(self._store).route, exchange, routing_key))
+        if queues or self.typeof(exchange).type == "fanout":
+            return queues
+        return [*self._lookup(exchange, routing_key)]  # kombu's rule for `deadletter_queue`
 
     def _enqueue(self, queue: str, data: bytes, priority: int) -> None:
         jobs = self._store.open_queue(queue)
@@ -291,15 +327,16 @@ class KombuChannel(virtual.Channel):
         is_crowded = len(self._held) >= HELD_MAX and len(fetched.data) <= CHUNK_BYTES
         if is_crowded and fetched.job is not None and (delay := _find_delay(message)) > 0:
             release(self._store, fetched, delay)
-        else:
-            callback(self._hand_out(message, fetched, no_ack=no_ack))
+        elif self._hand_out(message, fetched, no_ack=no_ack):
+            callback(message)
 
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
         """Return the next message of a lasting queue, or None if none is ready."""
         while jobs := self._store.open_queue(queue).take(timeout=0):
             for fetched in load_jobs(self._store, jobs):
-                if (message := self._decode_or_drop(fetched)) is not None:
-                    return self._hand_out(message, fetched, no_ack=no_ack)
+                message = self._decode_or_drop(fetched)
+                if message is not None and self._hand_out(message, fetched, no_ack=no_ack):
+                    return message
         return None
 
     def _decode_or_drop(self, fetched: Fetched) -> Any:
@@ -316,17 +353,43 @@ class KombuChannel(virtual.Channel):
             acknowledge(self._store, fetched)
             return None
 
-    def _hand_out(self, message: Any, fetched: Fetched, *, no_ack: bool) -> Any:
-        if no_ack:
-            acknowledge(self._store, fetched)
-            return message
-        self.qos.append(message, message.delivery_tag)
-        if fetched.job is not None:
+    def _hand_out(self, message: Any, fetched: Fetched, *, no_ack: bool) -> bool:
+        """Hold a message, or with `no_ack` claim it. Return False if another consumer has it."""
+        if (job := fetched.job) is not None:
+            reference = job.value if is_reference(job.value) else None
+            message.claim = Claim(self._store, fetched.queue, job.id, reference)
+            if no_ack:
+                return self._claim_now(message.claim, fetched)
             self._lease = self._lease if self._held else fetched.lease
             self._held[message.delivery_tag] = fetched
-        return message
+        if not no_ack:
+            self.qos.append(message, message.delivery_tag)
+        return True
+
+    def _claim_now(self, claim: Claim, fetched: Fetched) -> bool:
+        try:
+            is_won = claim.commit()
+        except BaseException:
+            release(self._store, fetched)
+            raise
+        acknowledge(self._store, fetched)
+        return is_won
 
     # -- ending reservations -----------------------------------------------------------------------
+
+    def keep_if_reserved(self, delivery_tag: str) -> bool:
+        """Return True if a message is still reserved. Otherwise, give it up.
+
+        Its acknowledgement then has no effect, and cannot delete what another worker has yet to
+        claim. Any thread may call this.
+        """
+        if (fetched := self._held.get(delivery_tag)) is None or fetched.job is None:
+            return False
+        if self.closed or cast("Reservation", fetched.job._reservation).shared.hold.poll():
+            self._held.pop(delivery_tag, None)
+            release(self._store, fetched)
+            return False
+        return True
 
     def basic_ack(self, delivery_tag: str, multiple: bool = False) -> None:
         """Delete a message, without waiting for the commit."""
@@ -369,9 +432,9 @@ def _mark_redelivery(raw: dict[str, Any], job: blocking.Job[Any] | None) -> None
 
 def _find_delay(message: Any) -> float:
     """Return the seconds for which a task can wait in the store without missing its ETA."""
-    with suppress(TypeError, ValueError):
-        eta = datetime.fromisoformat(message.headers.get("eta"))
-        return min(eta.timestamp() - time.time(), _DELAY_SECONDS_MAX)
+    with suppress(AttributeError, OverflowError, TypeError, ValueError):  # Celery reports these
+        if eta := maybe_iso8601(message.headers.get("eta")):
+            return float(min(maybe_make_aware(eta).timestamp() - time.time(), _DELAY_SECONDS_MAX))
     return 0
 
 
