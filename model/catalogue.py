@@ -69,11 +69,10 @@ class HostBounds(NamedTuple):
     losses: int = 0
     device: bool = False
     no_hook: bool = False
+    by_hand: bool = False
     migrations: bool = False
     agent: bool = False
     any_source: bool = False
-    any_start: bool = False
-    any_loss: bool = False
     any_request: bool = False
 
 
@@ -401,6 +400,8 @@ OWNERSHIP: Final = (
     Check("hosts-3", HOSTS_3._replace(losses=1)),
     Check("hosts-3-device", HOSTS_3._replace(device=True)),
     Check("hosts-3-no-hook", HOSTS_3._replace(starts=2, no_hook=True)),
+    Check("hosts-2-by-hand", HOSTS_2._replace(no_hook=True, by_hand=True)),
+    Check("hosts-3-by-hand", HOSTS_3._replace(no_hook=True, by_hand=True)),
     Check("migrations-2", MIGRATIONS_2._replace(losses=1)),
     Check("migrations-2-no-hook", MIGRATIONS_2._replace(no_hook=True)),
     Check("migrations-2-agent", MIGRATIONS_2._replace(device=True, agent=True)),
@@ -419,7 +420,7 @@ OWNERSHIP: Final = (
     _without("FENCED_SINCE_ALIVE", bounds=HOSTS_2),
     _without("HOLDERS_BY_VERSION", bounds=HOSTS_3),
     _without("RESIGNED_IS_STALE", bounds=HOSTS_2),
-    _without("SUSPECT_TARGETS", bounds=HOSTS_2._replace(faults=3, no_hook=True)),
+    _without("UNGUARDED_REPLIES", bounds=HOSTS_2._replace(no_hook=True)),
     _without("HELD_VOUCHES", bounds=HOSTS_2),
     _without("TENURE_IS_STORED", bounds=HOSTS_2),
     _without("FENCING_IS_STORED", bounds=HOSTS_2),
@@ -455,13 +456,17 @@ OWNERSHIP: Final = (
     _reach("AFTER_RESIGNATION", HOSTS_2),
     _reach("AFTER_COLD_START", HOSTS_2),
     _reach("WITH_ONE_DAEMON", HOSTS_3),
-    Check("limit-unseen-start", HOSTS_2._replace(no_hook=True, any_start=True), "violated"),
+    Check(
+        "off-by-hand",
+        HOSTS_2._replace(no_hook=True, by_hand=True),
+        "reached",
+        goal="AFTER_COLD_START",
+    ),
     Check(
         "limit-unreported-migration",
         MIGRATIONS_2._replace(starts=0, faults=3, any_source=True),
         "violated",
     ),
-    Check("limit-lost-table", HOSTS_2._replace(losses=1, any_loss=True), "violated"),
     Check("limit-one-table-of-three", HostBounds(3, 0, faults=3, any_request=True), "violated"),
 )
 

@@ -28,7 +28,7 @@
 #define RESIGNED_IS_STALE      21
 #define SHARED_IS_NOT_RELOADED 22
 #define ONLY_OWNER_RELOADS     23
-#define SUSPECT_TARGETS        24
+#define UNGUARDED_REPLIES      24
 #define HELD_VOUCHES           25
 #define TENURE_IS_STORED       26
 #define FENCING_IS_STORED      27
@@ -56,12 +56,11 @@ hidden byte FAULTS;       /* power cuts, partitions, daemons that stop or hang, 
 hidden byte SCRIPT[32];   /* if set, the faults in order: for each, its letter in `main` and its host */
 hidden byte LOSSES;       /* how many of the daemons that stop may lose their table */
 hidden byte DEVICE;       /* 1 for a quorum device; otherwise two_node, or a majority of three */
-hidden byte NO_HOOK;
+hidden byte NO_HOOK;      /* 1 if the hosts have no hook, so that the VM may start on any at any time */
+hidden byte BY_HAND;      /* 1 if an administrator confirms hosts, instead of a source */
 hidden byte MIGRATIONS;   /* 1 if a source reports a migration, and a fault may move the VM outside */
 hidden byte AGENT;        /* 1 for a fence agent, which shows the power state and has no history */
-hidden byte ANY_SOURCE;   /* 1 to let a source lose power before it has reported a migration */
-hidden byte ANY_START;    /* 1 to drop the assumption that applies without the hook */
-hidden byte ANY_LOSS;     /* 1 to let a host lose its table while it has one of two copies */
+hidden byte ANY_SOURCE;   /* 1 to let the VM leave the cluster although no daemon can tell of it */
 hidden byte ANY_REQUEST;  /* 1 to demand an answer about a fenced host whatever else has failed */
 hidden byte GOAL;
 hidden byte REMOVED[64];
@@ -102,7 +101,7 @@ typedef Knowledge {
     byte entry[3];
     byte number;      /* of the run */
     unsigned owner : 2;
-    unsigned suspects : 3;
+    unsigned suspects : 3;    /* only without ONLY_LATER_RUN_ENDS */
     unsigned claimants : 3;
     bit has_left;
     unsigned heir : 3;        /* a set of at most one host */
@@ -130,13 +129,14 @@ byte departed;        /* their hypervisors say that the VM has migrated away */
 bool is_isolated_preferred;       /* by the quorum device */
 byte starts, faults, losses;
 
-/* History variables, which only the assumption and the invariants depend on. */
+/* History variables, which only the limits and the invariants depend on. */
 byte entitled;        /* the hosts that have acquired the VM, and not given it up or been fenced */
 byte home;            /* the VM's only host, once all hosts that are up have stored that */
 byte steady;          /* the hosts that have not rebooted or resigned since, if no table is lost */
 byte told;            /* the hosts that have stored that `home` is fenced, while it stays off */
-byte unreported;      /* the sources of migrations past no hook, until a majority has the report */
+byte unreported;      /* the sources of migrations to OUTSIDE, until a majority has the report */
 byte relieved;        /* the hosts that have stored that the last migration is over */
+bool has_diverged;    /* whether a partition or a power cut has hidden a move past no hook */
 byte ending;          /* how the VM's stay outside has ended, if that is the GOAL */
 
 byte h;               /* the subject of the step; 0 between steps */
@@ -230,7 +230,8 @@ inline supersede_migration(it) {
 inline migrate_run() {
     is_ok = (merged.heir && RULE(HEIR_REPORTS) -> HAS(merged.heir, a) : merged.owner == a) ||
             (HAS(merged.admitted, a) && RULE(ADMITTED_REPORTS)) || !merged.number ||
-            (merged.owner == a && STATE(merged.entry[a]) == IDLE && RULE(OWNER_REPORTS_AGAIN));
+            (HAS(ONLY(merged.owner) | merged.claimants, a) && STATE(merged.entry[a]) == IDLE &&
+             RULE(OWNER_REPORTS_AGAIN));
     if
     :: is_ok && !HAS(merged.departures, a) ->
         merged.number = merged.number + (merged.has_left && HAS(merged.former, a));
@@ -306,7 +307,7 @@ inline adopt() {
         WHEN(is_ok && RULE(FENCED_SINCE_ALIVE), history[a] = history[a] & ~ONLY(b))
     }
     copy_table(MEMORY(a), merged);
-    MEMORY(a).is_held = (MEMORY(a).is_held && STATE(merged.entry[a])) || HAS(running, a)
+    MEMORY(a).is_held = MEMORY(a).is_held && STATE(merged.entry[a])
 }
 
 /* -- how far a host relies on it (core/cluster.py) --------------------------------------------- */
@@ -355,7 +356,7 @@ inline acquire() {
     WHEN(may_write, MEMORY(a).standing = CURRENT);
     is_ok = MAY_ACQUIRE || (MEMORY(a).is_held && HOLDERS(merged) == ONLY(a));
     if
-    :: is_ok && (HAS(asking, a) || STATE(merged.entry[a]) == IDLE) ->
+    :: is_ok && (HAS(asking | running, a) || STATE(merged.entry[a]) == IDLE) ->
         MEMORY(a).is_held = true;
         entitled = entitled | (NO_HOOK << a);
         arriving = arriving | (asking & ONLY(a));
@@ -371,7 +372,10 @@ inline check_request() {
     WHEN(is_informed || vouching, needed = 0);
     value = HOLDERS(merged) & (RULE(ASK_EVERY_HOLDER) -> ALL : ONLY(merged.owner));
     confirmed = HAVING(merged, FENCED) & ~MEMORY(a).doubted & ~powered;
-    needed = (needed | value | (merged.suspects & (merged.has_left -> ALL : ~confirmed))) & ~group;
+    WHEN(NO_HOOK && RULE(UNGUARDED_REPLIES),
+         confirmed = (BY_HAND -> HAVING(merged, FENCED) & ~MEMORY(a).doubted : 0);
+         needed = ALL & ~confirmed);
+    needed = (needed | value | merged.suspects) & ~group;
     WHEN(merged.has_left && !merged.is_expected, needed = needed | OUTSIDE);
 
     /* INVARIANT: no false "off". An attempt to start hides the host's report of a migration, but
@@ -379,9 +383,10 @@ inline check_request() {
     value = group | ((asking | arriving) & departed & group -> OUTSIDE : 0);
     assert(needed || !((arriving | running) & ~value));
     /* INVARIANT: a request succeeds if the VM's host is healthy and quorate */
-    assert(!needed || !(home & group & (steady | running)));
+    assert(!needed || NO_HOOK || !(home & group & (steady | (losses -> 0 : running))));
     /* INVARIANT: it succeeds once that host has been fenced, for as long as it stays off */
-    assert(!needed || !(told & group & steady) || ((group | home) != ALL && !ANY_REQUEST));
+    assert(!needed || (NO_HOOK && !BY_HAND) || !(told & group & steady) ||
+           ((group | home) != ALL && !ANY_REQUEST));
     /* INVARIANT: it succeeds, even after a cold start, if all absent hosts have been fenced since */
     assert(!needed || (group | confirmed) != ALL || merged.has_left);
     /* INVARIANT: it does not wait for a migration that a later run or a confirmation has ended */
@@ -403,7 +408,7 @@ inline check_request() {
  * may reopen it after a partition, the loss of a table or a third fault. */
 inline relieve() {
     value = (group & running -> HAVING(merged, IDLE) & HAVING(merged, ARRIVING) : 0);
-    is_ok = may_write && !(isolated | losses) && !(departed & ~merged.departures & ~value);
+    is_ok = may_write && !(isolated | losses | has_diverged) && !(departed & ~merged.departures & ~value);
     for (b : 0 .. 5) { WHEN(PROGRESS(known[b]) > PROGRESS(merged), is_ok = false) }
     WHEN(is_ok, relieved = relieved | (group & ~stalled))
 }
@@ -541,6 +546,9 @@ inline end_run() {
 }
 
 inline power_off() {
+    EACH(a) {
+        WHEN(NO_HOOK && a != h && HAS(departed & ~DISK(a).departures, h), has_diverged = true)
+    }
     stop_daemon(); end_run(); end_tenure();
     powered = powered & ~ONLY(h); steady = steady & powered; told = told & powered;
     printf("%d loses power\n", h)
@@ -559,7 +567,7 @@ inline boot() {
 
 /* Unlike a history, an agent provides new evidence with every reading. */
 #define MAY_CONFIRM(n) (n < HOSTS && IS_AVAILABLE(h) && \
-    HAS((~powered | history[h]) & ~RING_OF(h), n) && \
+    HAS((~powered | (BY_HAND -> 0 : history[h])) & ~RING_OF(h), n) && \
     (!(MEMORY(h).entry[n] & FENCED) || HAS(MEMORY(h).doubted, n) || AGENT))
 
 inline confirm(n) {
@@ -583,8 +591,8 @@ inline confirm(n) {
 inline switch_over(place) {
     value = running & ALL;
     WHEN(running == OUTSIDE && GOAL == AFTER_RETURN, ending = GOAL);
-    WHEN(NO_HOOK || place == OUTSIDE, unreported = unreported | value);
-    WHEN(place != OUTSIDE && running, entitled = entitled & place);
+    WHEN(place == OUTSIDE, unreported = unreported | value);
+    WHEN(place != OUTSIDE, entitled = entitled & place);
     for (b : 0 .. 5) {
         WHEN(RULE(MARKS_DIFFER), known[b].departures = known[b].departures & ~value)
     }
@@ -609,26 +617,19 @@ inline start_vm(stage) {
     printf("%d: the VM is started\n", h)
 }
 
-/* The assumption: the host holds the VM, or the hook would have admitted it. */
+/* Nothing prevents it, except an administrator's promise that a confirmed host starts no VM until
+ * all hosts have seen it return. */
 inline start_without_hook() {
+    c = false;
+    for (b : 0 .. 5) { c = c || (BY_HAND && known[b].entry[h] & FENCED) }
     a = h; group = RING_OF(h) & daemons & ~hung;
     assess();
+    is_ok = IS_AVAILABLE(h) && MAY_ACQUIRE;
     if
-    :: HAS(entitled, h) || (IS_AVAILABLE(h) && MAY_ACQUIRE) || ANY_START ->
+    :: !c ->
+        has_diverged = has_diverged || (isolated && !is_ok && !HAS(entitled, h));
         WHEN(MIGRATIONS, switch_over(ONLY(h)));
-        start_vm(running); entitled = entitled | ONLY(h)
-    :: MIGRATIONS && running &&
-       (starts + 1 == STARTS || (IS_AVAILABLE(h) && !(isolated | stalled | hung))) ->
-        /* Beyond it: one end of a migration is silent, and the other reports it. */
-        switch_over(ONLY(h)); start_vm(running)
-    :: !MIGRATIONS && IS_AVAILABLE(0) && running == 1 && entitled == 1 && !IS_AVAILABLE(h) &&
-       starts + 1 == STARTS && faults == FAULTS && HAS(steady, h) && !stalled && !hung ->
-        /* Beyond it: the VM migrates to a silent host, and the source reports that it has gone. */
-        start_vm(running); running = ONLY(h);
-        EACH(a) {
-            is_ok = HAS(RING_OF(0) & daemons, a) && RULE(SUSPECT_TARGETS);
-            WHEN(is_ok, MEMORY(a).suspects = ALL & ~HAVING(MEMORY(a), FENCED))
-        }
+        start_vm(running); entitled = entitled | (is_ok << h)
     :: else
     fi
 }
@@ -641,7 +642,6 @@ c_decl {
 
 #define IS_NEXT(letter) (SCRIPT[3 * faults] == letter && SCRIPT[3 * faults + 1] == '0' + h)
 #define MAY_FAIL(letter, set) (faults < FAULTS && HAS(set, h) && (!SCRIPT[0] || IS_NEXT(letter)))
-#define HAS_ONE_OF_TWO (HAS(arriving | running, h) && (asking | arriving | running) != ONLY(h))
 #define MAY_START (starts < STARTS && HAS(powered & ~(asking | arriving | running), h))
 
 active proctype main() {
@@ -657,8 +657,7 @@ active proctype main() {
             MIGRATIONS = PARAMETER("migrations");
             AGENT = PARAMETER("agent");
             ANY_SOURCE = PARAMETER("any_source");
-            ANY_START = PARAMETER("any_start");
-            ANY_LOSS = PARAMETER("any_loss");
+            BY_HAND = PARAMETER("by_hand");
             ANY_REQUEST = PARAMETER("any_request");
             GOAL = PARAMETER("goal");
             unsigned long long removed = strtoull(getenv("removed"), NULL, 10);
@@ -686,7 +685,7 @@ active proctype main() {
         :: d_step { MAY_FAIL('R', ~stalled) && IS_AVAILABLE(h) -> resign() }
         :: d_step { MAY_FAIL('P', powered & (ANY_SOURCE -> ALL : ~unreported)) -> power_off() }
         :: d_step {
-            MIGRATIONS && MAY_FAIL('M', running) ->
+            MIGRATIONS && MAY_FAIL('M', running & (NO_HOOK && !ANY_SOURCE -> entitled : ALL)) ->
             faults++; switch_over(OUTSIDE); printf("%d: the VM leaves the cluster\n", h)
            }
         :: SCRIPT[0] && MAY_FAIL('W', daemons) -> faults++ /* the script waits for this daemon */
@@ -697,7 +696,7 @@ active proctype main() {
         :: MAY_FAIL('I', (HOSTS == 2 -> 1 : ALL)) && !isolated ->
             faults++; isolated = ONLY(h); printf("%d is partitioned\n", h);
             if :: is_isolated_preferred = DEVICE :: DEVICE fi
-        :: losses < LOSSES && HAS(powered & ~daemons, h) && (!HAS_ONE_OF_TWO || ANY_LOSS) ->
+        :: losses < LOSSES && HAS(powered & ~daemons, h) ->
             losses++; clear(DISK(h)); history[h] = 0; steady = 0; relieved = 0;
             printf("%d loses its table\n", h)
 
