@@ -39,7 +39,7 @@ _DAEMONS: Final = {
     "fence_virtd": ("fence_virtd", "-F"),
     FENCED: (str(BIN / FENCED), "-F"),
 }
-_FENCE_VIRT_CONF: Final = f"""
+FENCE_VIRT_CONF: Final = f"""
 fence_virtd {{ listener = "multicast"; backend = "libvirt"; }}
 listeners {{ multicast {{ interface = "eth0"; }} }}
 backends {{ libvirt {{ uri = "{URI}"; }} }}
@@ -138,7 +138,7 @@ class TwoHypervisors:
 
     def start_fencing(self, section: str = 'cluster { pacemaker = "no"; }') -> None:
         for host in self.hosts:
-            host.write("/etc/fence_virt.conf", _FENCE_VIRT_CONF + section)
+            host.write("/etc/fence_virt.conf", FENCE_VIRT_CONF + section)
             host.start(FENCED)
         for host in self.hosts:
             self.wait_for(self.observer, f"fence_xvm -o status -n web{host.number} -t 4")
