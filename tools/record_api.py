@@ -13,6 +13,7 @@ import re
 from collections.abc import Iterator
 from functools import cache
 from importlib import import_module
+from importlib.util import resolve_name
 from pathlib import Path
 from typing import NamedTuple
 
@@ -51,7 +52,8 @@ class Definition(NamedTuple):
 
 def source_of(module: str) -> Path | None:
     path = ROOT / "src" / module.replace(".", "/")
-    return next(filter(Path.exists, (path / "__init__.py", path.with_suffix(".py"))), None)
+    candidates = path / "__init__.pyi", path / "__init__.py", path.with_suffix(".py")
+    return next(filter(Path.exists, candidates), None)
 
 
 def flatten(body: list[ast.stmt]) -> Iterator[ast.stmt]:
@@ -85,7 +87,7 @@ def find(module: str, name: str) -> Definition | None:
         if isinstance(node, ast.ImportFrom) and node.module and node.module != module:
             for alias in node.names:
                 if (alias.asname or alias.name) == name:
-                    return find(node.module, alias.name)
+                    return find(resolve_name("." * node.level + node.module, module), alias.name)
     return None
 
 

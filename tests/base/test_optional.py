@@ -8,14 +8,8 @@ from unisono._base.optional import describe_missing, importing
 
 
 def test_remedy_suits_the_interpreter(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sys, "prefix", "/srv/my app")
     monkeypatch.setattr(sys, "executable", "/srv/my app/bin/python")
-    assert "`'/srv/my app/bin/python' -m pip install lz4`" in describe_missing("lz4", "python3-lz4")
-    monkeypatch.setitem(sys.modules, "pip", None)
-    assert "`uv pip install -p '/srv/my app/bin/python' lz4`" in describe_missing("lz4")
-    monkeypatch.setattr(sys, "prefix", "/usr")
-    assert describe_missing("lz4", "python3-lz4").endswith("run `apt install python3-lz4`")
-    assert describe_missing("celery").endswith("use a virtual environment")
+    assert "`'/srv/my app/bin/python' -m pip install lz4`" in describe_missing("lz4")
 
 
 def test_only_the_missing_package_itself_gets_a_remedy() -> None:

@@ -168,10 +168,24 @@ def test_renewal_needs_no_member_but_stops_at_a_refused_key(
 
     store.kill(0)
     common.CONNECT_SECONDS = 0.1
-    api.maps[name]["owner"] = "Helm"
     with pytest.raises(SystemExit, match="absent"):
         run(command, store.url)
-    assert secret["credentials.pem"] and api.metadata[name] == {"name": name}
+    assert secret["credentials.pem"]
+
+
+def test_hook_recreates_a_secret_that_helm_has_deleted(
+    api: Api, common: Any, tmp_path: Path
+) -> None:
+    """An upgrade deletes a Secret that the installed revision has as a resource of its own."""
+    common.KEY_FILE, name = make_key(tmp_path, "hook.key"), "shop-client-app"
+    resources = {(x["kind"], x["metadata"]["name"]): x for x in render()}
+    assert ("Secret", name) not in resources
+    hook = resources["Job", "shop-credentials"]
+    assert "post-upgrade" in hook["metadata"]["annotations"]["helm.sh/hook"]
+    api.maps[name] = resources["ConfigMap", name]["data"]
+    run(hook["spec"]["template"]["spec"]["containers"][0]["command"])
+    assert api.secrets[name].keys() == {"url", "credentials.pem"}
+    assert api.metadata[name]["ownerReferences"][0]["kind"] == "ConfigMap"
 
 
 def test_backup_uses_credentials_for_a_single_use_and_a_day(

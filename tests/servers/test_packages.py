@@ -578,7 +578,7 @@ def test_removal_takes_the_libvirt_hook_along(node: Container) -> None:
     node.check("unisono fence hook install; systemctl restart unisono-fenced")
     node.wait_until("unisono fence status web1 --ipaddr 127.0.0.1")
     node.check(f"test ! -e {unused}; systemctl -q disable --now unisono-fenced")
-    node.check(f"rm {unused}")  # now the removal has to tell the cluster, without the daemon
+    node.check(f"test ! -e {unused}")  # the removal has to tell the cluster, without the daemon
     node.check("rm /etc/corosync/corosync.conf")  # and before the ring stops for good
     apt(node, "remove unisono")
     assert node.check("ls /etc/libvirt/hooks/qemu.d") == ""
@@ -602,9 +602,11 @@ def test_packaged_units_survive_the_fencing_of_one_of_two_nodes(layer: Path) -> 
         two.check("ip link set eth0 down")
         one.wait_until("unisono ais status 2>&1 | grep 'to be fenced'")
         one.check("stonith_admin --confirm two")
-        one.wait_until("journalctl -u unisono-pair | grep 'by disk leaves the host running'")
+        one.wait_until("journalctl -u unisono-pair | grep 'by disk may leave the host running'")
         one.check(f"cibadmin --delete {disk}")
-        one.wait_until("journalctl -u unisono-pair | tail -n 1 | grep -v 'leaves the host running'")
+        one.wait_until(
+            "journalctl -u unisono-pair | tail -n 1 | grep -v 'may leave the host running'"
+        )
         one.check("unisono ais status 2>&1 | grep 'to be fenced'; stonith_admin --confirm two")
         one.wait_until("unisono ais list && unisono data set prices milk 1")
         assert one.check("unisono data get prices tea").strip('"') == "3"

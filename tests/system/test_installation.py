@@ -177,7 +177,9 @@ def test_error_messages_install_what_is_missing(
     for package in packages:
         program = f"python -c {shlex.quote(NEEDS[package])}"
         failed = place.attempt(program)
-        remedy = re.search(f"the {package} package is required: run `(.*?)`", failed.stderr)
+        remedy = re.search(f"the {package} package is required: .*?`(.*?)`", failed.stderr)
         assert failed.returncode and remedy, failed
-        place.run(f"unset VIRTUAL_ENV; PATH=${{PATH#*:}}; {remedy[1]}", Path("/"))
+        python = remedy[1].partition(" -m ")[0]  # an environment of uv has no pip
+        command = remedy[1] if installer == "pip" else f"uv pip install -p {python} {package}"
+        place.run(f"unset VIRTUAL_ENV; PATH=${{PATH#*:}}; {command}", Path("/"))
         place.run(program)

@@ -144,7 +144,7 @@ def test_debian_packaging_matches_the_project() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     control = (ROOT / "debian" / "control").read_text()
     required = re.findall(r"(?m)^ python3-(\S+) \(>= (\S+)\),", control)
-    assert [">=".join(pair) for pair in required] == project["dependencies"]
+    assert [">=".join(pair).replace("-", "_") for pair in required] == project["dependencies"]
     assert (ROOT / "debian" / "changelog").read_text().split()[1] == f"({unisono.__version__})"
 
 

@@ -9,7 +9,7 @@ from unisono._daemon.http_server import Handler, HttpError, Request, Response
 Page: TypeAlias = Callable[[str], Awaitable[tuple[bytes, str]]]
 """A function that takes an Accept header and returns the response body and its content type."""
 PATH: Final = "/metrics"
-MISSING_DEPENDENCY: Final = describe_missing("prometheus-client", "python3-prometheus-client")
+MISSING_DEPENDENCY: Final = describe_missing("prometheus-client")
 
 
 def serve_scrapes(page: Page) -> Handler:

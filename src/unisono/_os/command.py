@@ -10,6 +10,7 @@ import io
 import os
 import stat
 import sys
+import textwrap
 from collections.abc import Callable, Mapping
 from typing import Final, NoReturn, TypeVar
 
@@ -42,16 +43,9 @@ class CommandParser(argparse.ArgumentParser):
         self.statuses = dict(sorted({usage_status: "invalid arguments", **statuses}.items()))
         """The meaning of each exit status, in ascending order."""
         self._usage_status = usage_status
-        super().__init__(f"unisono {name}", description=description, formatter_class=_Formatter)
-
-    @property
-    def description(self) -> str | None:
-        """The wrapped description. Wrapping is slow, so it waits until the text is needed."""
-        return self._description and _fill(self._description)
-
-    @description.setter
-    def description(self, text: str | None) -> None:
-        self._description = text
+        super().__init__(
+            f"unisono {name}", description=_fill(description), formatter_class=_Formatter
+        )
 
     def format_help(self) -> str:
         """Return the help text, followed by the exit statuses."""
@@ -79,8 +73,6 @@ class _Formatter(argparse.RawDescriptionHelpFormatter):
 
 def _fill(text: str, **indents: str) -> str:
     """Wrap text without breaking hyphenated program names."""
-    import textwrap
-
     return textwrap.fill(text, WIDTH, break_on_hyphens=False, **indents)  # type: ignore[arg-type]  # only string options are passed
 
 

@@ -10,21 +10,20 @@ sockets, and `unisono.testing.ipc_server` for simulated daemons.
 from __future__ import annotations
 
 import asyncio
-import socket
 import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, Final, Generic, Protocol, TypeAlias, TypeVar
+from typing import Any, Generic, Protocol, TypeAlias, TypeVar
 
 from unisono._base.errors import WireError
 from unisono._base.ids import Buffer
 from unisono._os import forks
 from unisono._os.leaks import call, close_leaked
+from unisono._os.portable import SEND_FLAGS
 from unisono._os.socket_core import SocketCore
 from unisono._os.waiters import Waiters
 
-SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0)
 _Core = TypeVar("_Core", bound=SocketCore)
 Watcher: TypeAlias = Callable[[], object] | None
 

@@ -19,6 +19,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
+import lazy_loader
+
 from unisono._base.event import event
 from unisono._base.log_events import Log, LogEvent
 from unisono._os import forks
@@ -51,6 +53,7 @@ _BLOCKED_SIGNALS: Final = (
 # The child calls setsid itself, because portable builds of Python lack it in posix_spawn.
 _BOOTSTRAP: Final = (
     "import posix, sys; posix.setsid(); sys.path.insert(0, sys.argv[1]); "
+    "sys.path.append(sys.argv[3]); "
     "from importlib import import_module; import_module(sys.argv[2]).main()"
 )
 
@@ -249,6 +252,7 @@ def spawn_module(module: str, descriptors: Sequence[int]) -> int:
     and stop signals are blocked from its first instruction.
     """
     root = str(Path(__file__).resolve().parents[2])
+    libraries = str(Path(lazy_loader.__file__).parents[1])  # without `site`, they are not found
     # The helper must not compete with the ring at real-time priority while it starts.
     is_real_time = os.sched_getscheduler(0) == os.SCHED_RR
     normal = os.SCHED_OTHER, os.sched_param(0)
@@ -260,7 +264,7 @@ def spawn_module(module: str, descriptors: Sequence[int]) -> int:
             copies.append(fcntl.fcntl(descriptor, fcntl.F_DUPFD_CLOEXEC, _SCRATCH_FD_MIN))
         return os.posix_spawn(
             sys.executable,
-            [sys.executable, "-I", "-S", "-B", "-c", _BOOTSTRAP, root, module],
+            [sys.executable, "-I", "-S", "-B", "-c", _BOOTSTRAP, root, module, libraries],
             {},
             file_actions=[
                 *((os.POSIX_SPAWN_OPEN, stream, os.devnull, os.O_RDWR, 0) for stream in range(3)),

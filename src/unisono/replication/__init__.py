@@ -13,22 +13,6 @@ Read these first:
 * `driver.py`: how the protocol is connected to the ring, the links and the disk.
 """
 
-from typing import TYPE_CHECKING
+import lazy_loader
 
-from unisono._base.lazy import lazy_exports
-
-if TYPE_CHECKING:
-    from unisono.replication.events import Synced as Synced
-    from unisono.replication.events import Waiting as Waiting
-    from unisono.replication.replica import Replica as Replica
-    from unisono.replication.replica import replicate as replicate
-    from unisono.replication.user_state import State as State
-else:
-    __getattr__, __dir__ = lazy_exports(
-        globals(),
-        {
-            "unisono.replication.events": ("Synced", "Waiting"),
-            "unisono.replication.replica": ("Replica", "replicate"),
-            "unisono.replication.user_state": ("State",),
-        },
-    )
+__getattr__, __dir__, __all__ = lazy_loader.attach_stub(__name__, __file__)

@@ -14,22 +14,6 @@ Read these first:
 * `guardian.py`: the process that keeps a program from outliving its supervisor.
 """
 
-from typing import TYPE_CHECKING
+import lazy_loader
 
-from unisono._base.lazy import lazy_exports
-
-if TYPE_CHECKING:
-    from unisono.sam.machine import Outcome as Outcome
-    from unisono.sam.machine import Reason as Reason
-    from unisono.sam.supervisor import Supervisor as Supervisor
-    from unisono.sam.worker import Worker as Worker
-    from unisono.sam.worker import attach as attach
-else:
-    __getattr__, __dir__ = lazy_exports(
-        globals(),
-        {
-            "unisono.sam.machine": ("Outcome", "Reason"),
-            "unisono.sam.supervisor": ("Supervisor",),
-            "unisono.sam.worker": ("Worker", "attach"),
-        },
-    )
+__getattr__, __dir__, __all__ = lazy_loader.attach_stub(__name__, __file__)

@@ -11,23 +11,6 @@ works like the autojump clock of `trio.testing`, and its faults resemble those o
 Tests that need no faults, and those of blocking programs, use `Store` instead.
 """
 
-from typing import TYPE_CHECKING
+import lazy_loader
 
-from unisono._base.lazy import lazy_exports
-
-if TYPE_CHECKING:
-    from unisono.testing.cluster import Cluster as Cluster
-    from unisono.testing.cluster import PropertyBroken as PropertyBroken
-    from unisono.testing.loop import Deadlock as Deadlock
-    from unisono.testing.process import Process as Process
-    from unisono.testing.store import Store as Store
-else:
-    __getattr__, __dir__ = lazy_exports(
-        globals(),
-        {
-            "unisono.testing.cluster": ("Cluster", "PropertyBroken"),
-            "unisono.testing.loop": ("Deadlock",),
-            "unisono.testing.process": ("Process",),
-            "unisono.testing.store": ("Store",),
-        },
-    )
+__getattr__, __dir__, __all__ = lazy_loader.attach_stub(__name__, __file__)

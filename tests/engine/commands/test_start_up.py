@@ -5,10 +5,12 @@ import subprocess
 import sys
 from pathlib import Path
 
+import lazy_loader
 import pytest
 
 ROOT = Path(__file__).parents[3]
 LAUNCHER = ROOT / "debian" / "libexec" / "corosync-tool"
+LIBRARIES = Path(lazy_loader.__file__).parents[1]
 SLOW = {
     "asyncio",
     "dataclasses",
@@ -20,7 +22,6 @@ SLOW = {
     "shutil",
     "ssl",
     "subprocess",
-    "textwrap",
     "threading",
     "unisono._base.config.grammar",
     "unisono._os.linux.listen_socket",
@@ -35,9 +36,11 @@ def refuse_to_connect(event, _):
         raise ConnectionRefusedError
 
 sys.addaudithook(refuse_to_connect)
-os._exit = lambda status: (print(*sys.modules), sys.exit(status))
-_, source, launcher, *sys.argv = sys.argv
-sys.path.insert(0, source)
+os._exit = lambda status: (print(*sys.modules.keys() - before), sys.exit(status))
+_, source, libraries, launcher, *sys.argv = sys.argv
+sys.path[:0] = source, libraries
+import lazy_loader
+before = {*sys.modules}  # what that needs depends on its version
 from unisono._os.linux import endpoint
 endpoint.FORCE_FILESYSTEM = "/nowhere"
 with open(launcher) as file:
@@ -54,9 +57,18 @@ with open(launcher) as file:
     ],
 )
 def test_tool_imports_only_what_it_needs(command: str, formats: str) -> None:
-    """Debian's launcher runs without `site`, so no other distribution may be needed either."""
+    """Debian's launcher runs without `site`, so the tools may need no further distribution."""
     result = subprocess.run(
-        [sys.executable, "-S", "-c", LIST_MODULES, ROOT / "src", LAUNCHER, *command.split()],
+        [
+            sys.executable,
+            "-S",
+            "-c",
+            LIST_MODULES,
+            ROOT / "src",
+            LIBRARIES,
+            LAUNCHER,
+            *command.split(),
+        ],
         capture_output=True,
         text=True,
         env={name: value for name, value in os.environ.items() if name != "UNISONO_INSTANCE"},
@@ -66,7 +78,7 @@ def test_tool_imports_only_what_it_needs(command: str, formats: str) -> None:
     loaded = set(result.stdout.split())
     assert not loaded & SLOW
     packages = {name.partition(".")[0] for name in loaded}
-    assert packages - sys.stdlib_module_names == {"__main__", "unisono"}
+    assert packages - sys.stdlib_module_names == {"unisono"}
     wire = "unisono.engine.wire.ipc."
     assert {name.removeprefix(wire) for name in loaded if wire in name} == {*formats.split()}
 

@@ -275,7 +275,7 @@ def test_missing_compression_package_is_named_in_error(
 ) -> None:
     monkeypatch.setitem(sys.modules, "zstandard", None)  # makes the import fail
     [line] = errors_of(conf("knet_compression_model: zstd", transport="knet"))
-    assert line.endswith(f"for zstd, {describe_missing('zstandard', 'python3-zstandard')}")
+    assert line.endswith(f"for zstd, {describe_missing('zstandard')}")
 
 
 @pytest.mark.parametrize("model", MODELS)

@@ -50,7 +50,7 @@ def test_daemon_does_not_import_unneeded_heavy_modules():
     _, plain, secure = (part.split() for part in result.stdout.split("loaded "))
     assert "cryptography" not in plain
     assert "cryptography" in secure
-    assert not {"_ssl", "_hashlib", "shutil", "datetime"}.intersection(secure)
+    assert not {"_ssl", "_hashlib", "shutil"}.intersection(secure)
 
 
 def test_config_check_succeeds_without_creating_files(host):

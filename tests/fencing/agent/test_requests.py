@@ -27,8 +27,7 @@ from tests.support.cases import in_one_test
 from unisono.fencing.agent import multicast, transports
 from unisono.fencing.agent.exchange import Exchange
 from unisono.fencing.agent.main import main
-from unisono.fencing.agent.multicast import TIMED_OUT
-from unisono.fencing.agent.netlink import addresses_of
+from unisono.fencing.agent.multicast import TIMED_OUT, addresses_of
 from unisono.fencing.agent.options import Options
 from unisono.fencing.wire import protocol as fv
 
@@ -417,11 +416,9 @@ def test_agent_imports_only_required_modules(host: MulticastHost, key_file: str)
     assert response.stderr == ""
     state, status, *modules = response.stdout.removeprefix("Status: ").split()
     assert (state, status) == ("ON", "0")
-    sha = "_sha2" if sys.version_info >= (3, 12) else "_sha256"
-    # Some interpreters have loaded a few of these before the agent starts.
-    assert {name for name in modules if not name.startswith("unisono")} <= {
-        "__future__", "_operator", sha, "_socket", "_struct", "errno", "select", "struct",
-    }  # fmt: skip
+    packages = {name.partition(".")[0] for name in modules}
+    assert packages - sys.stdlib_module_names == {"lazy_loader", "psutil", "unisono"}
+    assert not packages & {"argparse", "asyncio", "dataclasses", "logging", "ssl"}
 
 
 def test_agent_reads_options_from_stdin(host: MulticastHost, key_file: str) -> None:

@@ -30,7 +30,7 @@ _NOT_DATA: Final = (".*", "lost+found", "*.blackbox", "*.key", "*.key.*")
 
 def write_atomically(
     path: Path,
-    data: bytes,
+    data: bytes | Iterable[bytes],
     *,
     mode: int | None,
     replace: bool = True,
@@ -41,7 +41,7 @@ def write_atomically(
 
     Args:
         path: The file to create or replace.
-        data: The complete new content.
+        data: The complete new content, or its parts.
         mode: The exact permission bits, or None for 0o666 less the umask.
         replace: Whether to replace an existing file.
         single_writer: Whether the caller is the only process that writes `path`. If so, the
@@ -63,8 +63,11 @@ def write_atomically(
         try:
             if mode is not None:
                 os.fchmod(descriptor, mode)
-            if os.pwrite(descriptor, data, 0) != len(data):  # a short write means a full disk
-                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+            size = 0
+            for part in [data] if isinstance(data, bytes) else data:
+                if os.pwrite(descriptor, part, size) != len(part):  # only on a full disk
+                    raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+                size += len(part)
             if sync:
                 sync_file(descriptor)
         finally:

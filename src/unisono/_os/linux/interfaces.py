@@ -8,7 +8,6 @@ Ports are checked by reading /proc instead of binding a socket. If /proc cannot 
 assumed to be available, and bind() reports any error later.
 """
 
-import ctypes
 import fcntl
 import ipaddress
 import socket
@@ -17,15 +16,13 @@ import sys
 from pathlib import Path
 from typing import Final, NamedTuple
 
-ENTRIES_MAX: Final = 65_536
-"""Maximum number of list entries to follow, as a guard against a corrupt list."""
-_FAMILY_LAYOUT_BYTES: Final = {socket.AF_INET: (4, 4), socket.AF_INET6: (8, 16)}
+import psutil
+
 _IFF_UP: Final = 1
 _IFF_LOOPBACK: Final = 8
 SIOCGIFMTU: Final = 0x8921
-_IFREQ_LAYOUT: Final = struct.Struct("=16si20x")
-"""struct ifreq on 64-bit kernels: the interface name, followed by the MTU."""
-assert _IFREQ_LAYOUT.size == 40
+_SIOCGIFFLAGS: Final = 0x8913
+_SIOCGIFINDEX: Final = 0x8933
 _UDP_TABLES: Final = {
     socket.AF_INET: Path("/proc/net/udp"),
     socket.AF_INET6: Path("/proc/net/udp6"),
@@ -46,74 +43,29 @@ class LocalAddress(NamedTuple):
     is_loopback: bool
 
 
-class _IfAddrs(ctypes.Structure):
-    """The C library's `struct ifaddrs`."""
-
-
-_IfAddrs._fields_ = [
-    ("next", ctypes.POINTER(_IfAddrs)),
-    ("name", ctypes.c_char_p),
-    ("flags", ctypes.c_uint),
-    ("address", ctypes.c_void_p),
-    ("netmask", ctypes.c_void_p),
-    ("other", ctypes.c_void_p),
-    ("data", ctypes.c_void_p),
-]
-
-
 def local_addresses() -> list[LocalAddress]:
-    """Return the IPv4 and IPv6 addresses of all interfaces that are up, or raise OSError."""
-    libc = ctypes.CDLL(None, use_errno=True)
-    first = ctypes.POINTER(_IfAddrs)()
-    if libc.getifaddrs(ctypes.byref(first)) != 0:
-        raise OSError(ctypes.get_errno(), "getifaddrs")
-    try:
-        return _collect(first)
-    finally:
-        libc.freeifaddrs(first)
+    """Return the IPv4 and IPv6 addresses of all interfaces that are up, or raise OSError.
 
-
-def _collect(entry: "ctypes._Pointer[_IfAddrs]") -> list[LocalAddress]:
-    addresses = []
-    for _ in range(ENTRIES_MAX):
-        if not bool(entry):  # a null pointer ends the list
-            break
-        row = entry.contents
-        packed = _packed_address(row.address)
-        mask = _packed_address(row.netmask)
-        if packed is not None and row.flags & _IFF_UP:
-            name = row.name.decode(errors="surrogateescape")
-            prefix = sum(byte.bit_count() for byte in mask) if mask else len(packed) * 8
-            addresses.append(
-                LocalAddress(
-                    str(ipaddress.ip_address(packed)),
-                    prefix,
-                    name,
-                    _index_of(name),
-                    bool(row.flags & _IFF_LOOPBACK),
-                )
-            )
-        entry = row.next
-    return addresses
-
-
-def _packed_address(pointer: int | None) -> bytes | None:
-    """Return the packed IP address in a `struct sockaddr`, or None for other families."""
-    if not pointer:
-        return None
-    family = ctypes.c_ushort.from_address(pointer).value
-    layout = _FAMILY_LAYOUT_BYTES.get(family)  # type: ignore[call-overload]  # int equals the enum
-    if layout is None:
-        return None
-    offset, size = layout
-    return ctypes.string_at(pointer + offset, size)
-
-
-def _index_of(name: str) -> int:
-    try:
-        return socket.if_nametoindex(name.partition(":")[0])
-    except OSError:
-        return 0
+    They are in the order of getifaddrs(3), which decides what node a host takes itself for.
+    """
+    found = []
+    # `psutil.net_if_stats` has the flags too, but also asks each NIC's driver, which can block.
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as probe:
+        for name, entries in psutil.net_if_addrs().items():
+            try:
+                device = name.partition(":")[0]  # an IPv4 address may have a label
+                flags = _read_ifreq(probe, _SIOCGIFFLAGS, device, "=16sH22x")
+                index = _read_ifreq(probe, _SIOCGIFINDEX, device)
+            except OSError:
+                continue  # the interface has just been deleted
+            for family, address, mask, *_ in entries:
+                if family in _UDP_TABLES and mask and flags & _IFF_UP:
+                    prefix = int(ipaddress.ip_address(mask)).bit_count()
+                    is_loopback = bool(flags & _IFF_LOOPBACK)
+                    found.append(
+                        LocalAddress(address.partition("%")[0], prefix, name, index, is_loopback)
+                    )
+    return sorted(found, key=lambda each: (":" in each.address, each.interface_index))
 
 
 def interface_of(address: str) -> LocalAddress | None:
@@ -137,9 +89,13 @@ def _is_zone(entry: LocalAddress, zone: str) -> bool:
 
 def interface_mtu(sock: socket.socket, interface: str) -> int:
     """Return the MTU of an interface in bytes, using any socket. Raise OSError if it is unknown."""
-    request = _IFREQ_LAYOUT.pack(interface.encode(errors="surrogateescape"), 0)
-    result: tuple[bytes, int] = _IFREQ_LAYOUT.unpack(fcntl.ioctl(sock, SIOCGIFMTU, request))
-    return result[1]
+    return _read_ifreq(sock, SIOCGIFMTU, interface)
+
+
+def _read_ifreq(sock: socket.socket, request: int, name: str, layout: str = "=16si20x") -> int:
+    """Return the number that follows the interface's name in a `struct ifreq`."""
+    argument = struct.pack(layout, name.encode(errors="surrogateescape"), 0)
+    return int(struct.unpack(layout, fcntl.ioctl(sock, request, argument))[1])
 
 
 def needs_privileges(port: int) -> bool:

@@ -121,7 +121,9 @@ def list_cgroups(process: Path, mount: Path) -> Iterator[Path]:
 
 def read_resident_bytes() -> int:
     """Return the resident memory of this process, or 0 if /proc cannot be read."""
+    import psutil  # slow to import, and most users of this module do not need it
+
     try:
-        return int((_SELF / "statm").read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-    except OSError:
+        return psutil.Process().memory_info().rss
+    except (OSError, psutil.Error):
         return 0

@@ -10,7 +10,6 @@ import os
 import pwd
 import re
 import subprocess
-import sys
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
@@ -20,7 +19,14 @@ from typing import Any, Final
 from unisono._base.errors import ClusterError, CsError, UnisonoError, UsageError
 from unisono._base.ids import SECOND
 from unisono._base.levels import Levels
-from unisono._os.command import EXIT_FAILED, CommandParser, add_instance, printable, report_error
+from unisono._os.command import (
+    EXIT_FAILED,
+    CommandParser,
+    add_instance,
+    printable,
+    report_error,
+)
+from unisono._os.table import format_table
 from unisono.ais import Refusal, blocking
 from unisono.ais.paths import ais_status_endpoint
 from unisono.ais.services.policy import write_entry
@@ -227,19 +233,8 @@ def _objects(session: blocking.Session, kind: Kind, as_admin: bool) -> Iterator[
 
 
 def _print_table(objects: Sequence[Mapping[str, Any]]) -> None:
-    from rich.console import Console
-    from rich.table import Table
-    from rich.text import Text
-
-    table = Table("KIND", "NAME", "OWNER", "OPEN", "RIGHTS", box=None, pad_edge=False)
-    for info in objects:
-        cells = (info["kind"], info["name"], info["owner"], info["open"], "; ".join(info["policy"]))
-        table.add_row(*(Text(printable(str(cell))) for cell in cells))
-    # Never wrap or truncate: scripts expect one complete line per object.
-    console = Console(width=sys.maxsize)
-    with console.capture() as capture:
-        console.print(table, crop=False)
-    print("\n".join(line.rstrip() for line in capture.get().splitlines()))
+    rows = [(x["kind"], x["name"], x["owner"], x["open"], "; ".join(x["policy"])) for x in objects]
+    print(*format_table([("KIND", "NAME", "OWNER", "OPEN", "RIGHTS"), *rows]), sep="\n")
 
 
 def _may(options: argparse.Namespace) -> int:

@@ -6,6 +6,7 @@ from itertools import chain
 from typing import Final
 
 from unisono._os.command import printable
+from unisono._os.table import format_table
 from unisono.cli.doctor.store_rules import (
     describe_wait,
     find_faults,
@@ -164,10 +165,8 @@ def format_panel(panel: StorePanel, rows_max: int | None = None) -> Iterator[str
 
 
 def _format_table(table: Table, rows_max: int | None) -> Iterator[str]:
-    rows = [[*map(printable, row)] for row in table.rows[:rows_max]]
-    cells = [[*map(str.upper, table.columns)], *rows] if rows else []
-    widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
-    lines = ["  ".join(map(str.ljust, row, widths)).rstrip() for row in cells]
+    rows = table.rows[:rows_max]
+    lines = format_table([map(str.upper, table.columns), *rows] if rows else [])
     if omitted := max(table.total, len(table.rows)) - len(rows):
         lines.append(f"{omitted:,} not listed")
     for number, line in enumerate(lines or ["none"]):

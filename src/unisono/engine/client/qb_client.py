@@ -45,6 +45,7 @@ from unisono._os.linux.endpoint import (
     pass_credentials,
     receive_with_credentials,
 )
+from unisono._os.portable import SEND_FLAGS
 from unisono.engine.ipc.shm_ring import (
     ADD_MAX,
     Consumer,
@@ -74,7 +75,7 @@ _EVENTS_PER_READ_MAX: Final = (256,)
 _CONNECTED: Final = 2
 """The reference count that libqb requires of a ring before it uses it."""
 _NO_ANCILLARY: Final = ((),)
-_SEND_FLAGS: Final = (getattr(socket, "MSG_NOSIGNAL", 0),)
+_SEND_FLAGS: Final = (SEND_FLAGS,)
 _REFUSALS: Final = {
     EAGAIN: CsError.TRY_AGAIN,
     EACCES: CsError.ACCESS,

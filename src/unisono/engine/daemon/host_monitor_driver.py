@@ -9,12 +9,12 @@ from __future__ import annotations
 import asyncio
 import fcntl
 import os
-import re
 import struct
 from collections.abc import Callable
 from contextlib import suppress
-from pathlib import Path
 from typing import Final, TypeAlias
+
+import psutil
 
 from unisono._base.ids import SECOND, Nanos
 from unisono._base.log_events import Log, LogEvent
@@ -36,7 +36,6 @@ WDIOC_SETTIMEOUT: Final = 0xC004_5706
 WDIOS_DISABLECARD: Final = 1
 MAGIC_CLOSE: Final = b"V"
 _NUMBER: Final = struct.Struct("i")
-_MEMORY: Final = re.compile(rb"^(MemTotal|MemAvailable): +(\d+) kB$", re.MULTILINE)
 Ioctl: TypeAlias = Callable[[int, int, bytes], bytes]
 
 
@@ -84,13 +83,12 @@ class Watchdog:
 
 def load_15min() -> float:
     """Return the system's 15-minute load average."""
-    return float(Path("/proc/loadavg").read_text().split()[2])
+    return round(os.getloadavg()[2], 2)
 
 
 def memory_used() -> float:
     """Return the percentage of memory that is not available to applications."""
-    sizes = {name: int(size) for name, size in _MEMORY.findall(Path("/proc/meminfo").read_bytes())}
-    return round(100 * (1 - sizes[b"MemAvailable"] / sizes[b"MemTotal"]))
+    return round(psutil.virtual_memory().percent)
 
 
 SENSORS: Final[dict[str, Callable[[], float]]] = {

@@ -20,6 +20,7 @@ from unisono._base.framing import FrameDecoder
 from unisono._base.ids import Buffer, ClientId, Credentials
 from unisono._base.log_events import LogEvent
 from unisono._os.linux.endpoint import peer_credentials
+from unisono._os.portable import SEND_FLAGS
 from unisono.engine.ipc.connection import ConnectionOwner, SocketConnection
 from unisono.engine.ipc.server import Handshake, Server
 from unisono.engine.ipc_interface import ClientRequest
@@ -34,7 +35,6 @@ RECEIVE_BYTES: Final = 256 * 1024
 """Maximum number of bytes read from one client per event-loop iteration."""
 GATHER_PIECES_MAX: Final = 512
 """Maximum number of buffers passed to one `sendmsg` call. IOV_MAX is 1024."""
-_SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0)
 OnDatagram: TypeAlias = Callable[[ClientId, memoryview], None]
 _REFUSALS: Final = {
     EAGAIN: CsError.TRY_AGAIN,
@@ -111,7 +111,7 @@ class StreamConnection(SocketConnection):
             fits_in_one_call = len(output) <= GATHER_PIECES_MAX
             batch = output if fits_in_one_call else list(islice(output, GATHER_PIECES_MAX))
             try:
-                count = self.stream.sendmsg(batch, (), _SEND_FLAGS)
+                count = self.stream.sendmsg(batch, (), SEND_FLAGS)
             except BlockingIOError:
                 self.watch_writable(self.stream, True)
                 return
@@ -195,7 +195,5 @@ class StreamServer(Server[StreamHandshake]):
             return
         error = _REFUSALS.get(code, CsError.LIBRARY)
         with suppress(OSError):
-            stream.send(
-                stream_protocol.encode_reply(stream_protocol.Kind.HELLO, error), _SEND_FLAGS
-            )
+            stream.send(stream_protocol.encode_reply(stream_protocol.Kind.HELLO, error), SEND_FLAGS)
         stream.close()

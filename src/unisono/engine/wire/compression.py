@@ -123,7 +123,7 @@ def _describe_missing(model: str) -> str:
     package = _MODELS[model].module.partition(".")[0]
     if package in sys.stdlib_module_names:
         return f"this Python was built without the {package} module"
-    return describe_missing(package, f"python3-{package}")
+    return describe_missing(package)
 
 
 def compress(model: str, level: int, message: bytes) -> tuple[int, bytes]:

@@ -30,6 +30,7 @@ from _socket import (
     SOL_SOCKET,
     if_nametoindex,
     inet_ntop,
+    inet_pton,
     socket,
 )
 from errno import EADDRINUSE
@@ -38,7 +39,6 @@ from struct import pack
 from time import monotonic, sleep, time_ns
 
 from unisono.fencing.agent.exchange import Exchange, error_message, make_request, new_seqno
-from unisono.fencing.agent.netlink import addresses_of
 from unisono.fencing.agent.options import pack_address
 from unisono.fencing.wire.protocol import BLOCK_BYTES, DEVSTATUS, HOSTLIST, encode_request
 
@@ -323,6 +323,14 @@ class _CallbackServer:
         self._poll.unregister(connection)
         connection.close()
         self._on_event("dropped", f"{address}: {reason}")
+
+
+def addresses_of(family: int) -> list[tuple[bytes, int]]:
+    """Return each local address of a family, packed, with the index of its interface."""
+    from unisono._os.linux.interfaces import local_addresses  # the other transports do not need it
+
+    found = [each for each in local_addresses() if (":" in each.address) == (family == AF_INET6)]
+    return [(inet_pton(family, each.address), each.interface_index) for each in found]
 
 
 def _is_valid_callback_address(address: bytes) -> bool:

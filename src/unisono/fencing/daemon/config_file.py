@@ -164,6 +164,6 @@ def _missing_packages(settings: FencingSettings) -> list[str]:
         isinstance(listener_settings, SerialSettings) for listener_settings in settings.listeners
     )
     if needs_libvirt and find_spec("libvirt") is None:
-        missing = describe_missing("libvirt-python", "python3-libvirt")
+        missing = describe_missing("libvirt-python")
         return [f"{missing} (to build it, pip needs libvirt-dev, python3-dev, pkg-config and gcc)"]
     return []

@@ -1,14 +1,12 @@
 """Codecs for fence_virt 4.x requests, signatures, challenges, results and VM lists.
 
 Encoders zero all padding, and signatures are compared in constant time.
-
-The agent imports this module for every request, so it may load only `struct` and one hash module.
-Importing `typing` or `hashlib` would add half of Python's own start-up time.
 """
 
 from __future__ import annotations
 
-from _operator import _compare_digest as compare_digest
+import hashlib
+from hmac import compare_digest
 from struct import Struct
 
 TYPE_CHECKING = False
@@ -57,13 +55,6 @@ FAMILY_IPV4: Final = 2
 FAMILY_IPV6: Final = 10
 HASH_NAMES: Final = ("none", "sha1", "sha256", "sha512")
 _DIGEST_BYTES: Final = (0, 20, 32, 64)
-_HASH_MODULES: Final = (
-    ("sha1", ("_sha1", "hashlib")),
-    ("sha256", ("_sha256", "_sha2", "hashlib")),
-    ("sha512", ("_sha512", "_sha2", "hashlib")),
-)
-"""Modules that provide each hash, fastest to import first; `hashlib` is the portable fallback."""
-_hashes: Final[dict[int, Callable[[bytes], Any]]] = {}
 _RUNNING: Final = 1
 """VIR_DOMAIN_RUNNING in libvirt's virDomainState."""
 
@@ -253,9 +244,7 @@ def begin_hash(hash_type: int, key: bytes) -> Any:
     """Return a hash object that has absorbed `key`; copy it to avoid hashing the key again."""
     if not 0 < hash_type < len(HASH_NAMES):
         raise ValueError(f"invalid hash type {hash_type}: expected 1 to {len(HASH_NAMES) - 1}")
-    if hash_type not in _hashes:
-        _hashes[hash_type] = _load_hash(*_HASH_MODULES[hash_type - 1])
-    return _hashes[hash_type](key[:KEY_BYTES_MAX])
+    return hashlib.new(HASH_NAMES[hash_type], key[:KEY_BYTES_MAX])
 
 
 def _keyed_hash(
@@ -266,13 +255,3 @@ def _keyed_hash(
     hasher.update(data)
     digest: bytes = hasher.digest()
     return digest.ljust(BLOCK_BYTES, b"\0")
-
-
-def _load_hash(name: str, modules: tuple[str, ...]) -> Callable[[bytes], Any]:
-    """Return the hash constructor from the first of `modules` that can be imported."""
-    for module in modules[:-1]:
-        try:
-            return getattr(__import__(module), name)  # type: ignore[no-any-return]  # dynamic
-        except ImportError:
-            continue
-    return getattr(__import__(modules[-1]), name)  # type: ignore[no-any-return]  # dynamic

@@ -6,7 +6,6 @@ from enum import IntEnum
 from itertools import takewhile
 from pathlib import Path
 from struct import Struct as Layout
-from tempfile import mkstemp
 from typing import BinaryIO, Final, NamedTuple
 from zlib import crc32
 
@@ -14,7 +13,7 @@ from msgspec import msgpack
 
 from unisono._base.errors import StorageError
 from unisono._base.limits import MIB
-from unisono._os.linux.files import sync_directory, sync_file, unknown_format
+from unisono._os.linux.files import unknown_format, write_atomically
 from unisono.replication.protocol.log import LogEntry
 from unisono.replication.protocol.storage import Contents, Metadata, SnapshotHeader
 from unisono.replication.storage.layout import read_start
@@ -53,22 +52,18 @@ class _Kind(IntEnum):
 
 def save_backup(path: Path, parts: Iterable[bytes], progress: Progress | None = None) -> None:
     """Atomically create or replace a backup. `progress` counts bytes, with a total of 0."""
+
+    def count() -> Iterator[bytes]:
+        size = 0
+        for part in parts:
+            yield part
+            if progress is not None:
+                progress(size := size + len(part), 0)
+
     with storage_errors("write", path):
         if path.exists() and not (path.is_file() and read_start(path, len(MAGIC)) in {MAGIC, b""}):
             raise StorageError(f"{path} exists and is not a backup: choose another name")
-        descriptor, temporary = mkstemp(prefix=f".{path.name}.", dir=path.parent)
-        try:
-            with os.fdopen(descriptor, "wb") as file:
-                for part in parts:
-                    file.write(part)
-                    if progress is not None:
-                        progress(file.tell(), 0)
-                file.flush()
-                sync_file(descriptor)
-            Path(temporary).replace(path)
-        finally:
-            Path(temporary).unlink(missing_ok=True)
-        sync_directory(path.parent)
+        write_atomically(path, count(), mode=0o600)
 
 
 def encode_backup(log: NamedLog) -> Iterator[bytes]:

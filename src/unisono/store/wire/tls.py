@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from unisono._base.errors import ConfigError, PermissionDenied, UsageError
 from unisono._base.limits import KIB
+from unisono._os.portable import SEND_FLAGS
 from unisono._os.trusted_path import (
     Role,
     UntrustedPath,
@@ -44,7 +45,6 @@ RECORD_BYTES_MAX: Final = 16 * KIB
 WRITE_BYTES: Final = 64 * KIB
 _SIMPLE_HELLO_BYTES_MAX: Final = 4 * KIB
 """Twice the size of a ClientHello with a post-quantum key share."""
-SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0)
 _VALIDITY: Final = re.compile(rb"\x17\x0d\d{12}Z(?:\x17\x0d(\d{12}Z)|\x18\x0f)")
 """Two times in DER. The second one is captured if it is before 2050 (RFC 5280, section 4.1.2.5)."""
 

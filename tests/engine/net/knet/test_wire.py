@@ -217,7 +217,7 @@ def test_missing_compression_package_is_named_in_error(
 ) -> None:
     monkeypatch.setitem(sys.modules, "lz4", None)  # simulate a missing package
     monkeypatch.delitem(sys.modules, "lz4.block", raising=False)
-    remedy = describe_missing("lz4", "python3-lz4")
+    remedy = describe_missing("lz4")
     assert check_installed("lz4") == remedy
     with pytest.raises(WireError, match=re.escape(remedy)):
         decompress(2, b"text")

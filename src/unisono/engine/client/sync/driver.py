@@ -11,10 +11,11 @@ from abc import ABC, abstractmethod
 from contextlib import suppress
 from typing import Final, Generic, TypeVar
 
+from unisono._os.portable import SEND_FLAGS
 from unisono._os.socket_core import SocketCore
 
 _NO_ANCILLARY: Final = ((),)
-_SEND_FLAGS: Final = (getattr(socket, "MSG_NOSIGNAL", 0),)
+_SEND_FLAGS: Final = (SEND_FLAGS,)
 _Core = TypeVar("_Core", bound=SocketCore)
 
 

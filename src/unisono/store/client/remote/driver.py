@@ -6,7 +6,6 @@ of the core's channels.
 
 from __future__ import annotations
 
-import socket
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
@@ -19,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, TypeVarTuple
 from unisono._base.errors import UnisonoError, UsageError
 from unisono._base.limits import KIB
 from unisono._os import forks, native
+from unisono._os.portable import SEND_FLAGS
 from unisono.store.client.fences import is_duration
 from unisono.store.client.remote.channel import Channel, Roster, Transport
 from unisono.store.client.remote.core import ClientCore
@@ -35,7 +35,6 @@ TIMER_SECONDS_MIN: Final = 0.001
 LEASE_SECONDS_MIN: Final = 0.1
 READ_MODES: Final = "linearizable", "leased"
 READ_BYTES: Final = 64 * KIB
-_SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0)
 
 
 class BaseDriver(ABC):
@@ -193,7 +192,7 @@ class PolledTransport:
         output = self.channel.output
         try:
             while output and self._error is None:
-                del output[: self._send(output, _SEND_FLAGS)]
+                del output[: self._send(output, SEND_FLAGS)]
                 if self.is_blocked:
                     self.channel.on_progress()
         except BlockingIOError:

@@ -113,7 +113,7 @@ class Admin:
         try:
             from unisono._daemon.exposition import expose
         except ImportError:
-            missing = describe_missing("prometheus-client", "python3-prometheus-client")
+            missing = describe_missing("prometheus-client")
             raise UsageError(missing) from None
         from unisono.store.metrics import measure_status, measure_store
 

@@ -30,7 +30,8 @@ from unisono._base.version import VERSION
 from unisono._daemon.time_shares import Budget
 from unisono._os import forks
 from unisono._os.peer_guard import PeerGuard
-from unisono._os.socket_driver import SEND_FLAGS, Socket
+from unisono._os.portable import SEND_FLAGS
+from unisono._os.socket_driver import Socket
 from unisono.replication.admin import describe_call
 from unisono.store.limits import RESULT_BYTES_MAX
 from unisono.store.server.clients import Principal

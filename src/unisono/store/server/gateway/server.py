@@ -23,7 +23,8 @@ from unisono._base.ids import Buffer
 from unisono._base.inline_calls import run_inline
 from unisono._daemon.time_shares import Budget, Demand
 from unisono._os.lease_host import lease_host
-from unisono._os.socket_driver import SEND_FLAGS, Socket, Watcher
+from unisono._os.portable import SEND_FLAGS
+from unisono._os.socket_driver import Socket, Watcher
 from unisono._os.ticks import until_tick
 from unisono._os.wall_clock import wall_time
 from unisono.replication.driver import KeyMissing
