@@ -26,6 +26,8 @@ FENCING_CHALLENGES_MAX: Final = 8_192
 """Maximum number of issued challenges that are kept to detect reflection attacks."""
 FENCING_DUPLICATE_WINDOW_SECONDS: Final = 5
 """How long after the response a duplicate request, sent from another interface, is ignored."""
+FENCING_START_WINDOW_SECONDS: Final = 60
+"""The same for `on` and `reboot`, which must not be executed twice. It outlasts their agent."""
 FENCING_ADDRESSES_MAX: Final = 16
 """Maximum number of addresses at which the daemon tries to call back one agent."""
 FENCING_CONNECT_SECONDS_MAX: Final = 5

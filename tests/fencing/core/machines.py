@@ -6,6 +6,7 @@ fencing must prevent, is recorded in `GroundTruth.violations`.
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from itertools import count
 from math import inf
@@ -21,6 +22,8 @@ LIST_SECONDS = 0.01
 """Maximum time that a healthy hypervisor takes to list its VMs."""
 OUTSIDE = 9
 """A machine that is not a host of the cluster. It is always on, and has no hook."""
+REQUEST: ContextVar[str] = ContextVar("request", default="")
+"""The key of the request whose command the current task executes."""
 
 
 @dataclass(eq=False)
@@ -106,6 +109,12 @@ class GroundTruth:
         self.watchers: dict[int, Callable[[], None]] = {}
         self.delays: dict[int, float] = {}
         """Inventory latency of the hypervisors that are slow."""
+        self.start_seconds = 0.0
+        """How long a start by a daemon takes before it reaches the hook."""
+        self.started_by: set[str] = set()
+        """The keys of the requests that have started a VM."""
+        self.refusals: dict[str, str] = {}
+        """The error with which `off` fails for a VM while it is saved, by UUID."""
         self.before_listing: Callable[[int], None] = lambda host: None
         """Called with a host just before its VMs are listed."""
         self.violations: list[tuple[str, str]] = []
@@ -291,6 +300,7 @@ class Hypervisor:
         return Inventory(
             tuple(machines), (), frozenset(saved), frozenset(migrating), ended - on,
             frozenset(departures), departures,
+            {key: text for key, text in self._world.refusals.items() if key in saved},
         )  # fmt: skip
 
     def _instance(self, machine: VirtualMachine) -> Instance | None:
@@ -334,7 +344,13 @@ class Hypervisor:
             if other.host != self._host and not is_hidden:
                 if other.booted_at < world.now() - 30:  # a more recent one may have raced
                     world.violations.append(("one place", f"{machine.name}: on {other.host}"))
+        if world.start_seconds:
+            await asyncio.sleep(world.start_seconds)
         is_started = await world.start(machine, self._host)
+        if is_started and (request := REQUEST.get()):
+            if request in world.started_by:
+                world.violations.append(("one start", f"{request} started {machine.name} again"))
+            world.started_by.add(request)
         return Result(Outcome.DONE) if is_started else Result(Outcome.FAILED, REFUSAL)
 
     async def _stop(self, machine: VirtualMachine) -> Result:
@@ -346,6 +362,8 @@ class Hypervisor:
         instance = self._instance(machine)
         if instance is None:
             return Result(Outcome.DONE if self._host in machine.defined else Outcome.UNKNOWN)
+        if instance.is_saved and machine.uuid in world.refusals:
+            return Result(Outcome.FAILED, world.refusals[machine.uuid])
         if instance.target is not None and world.random.random() < 0.5:
             world.switch_over(machine, instance, instance.target)  # too late to abort
             return Result(Outcome.UNKNOWN, "migrated")

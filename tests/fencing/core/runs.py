@@ -75,6 +75,7 @@ class Run(Simulation):
             self._restart_all,
             self._return_unseen,
             self._alternate,
+            self._interrupt_reboot,
         )
         async with asyncio.TaskGroup() as tasks:
             first = scenarios[self.seed % len(scenarios)]  # consecutive seeds cover them all
@@ -225,6 +226,23 @@ class Run(Simulation):
         await asyncio.sleep(self.random.uniform(30.0, 40.0))
         self.cluster.heal()
         await self._pause(1.0, 5.0)
+
+    async def _interrupt_reboot(self, tasks: asyncio.TaskGroup) -> None:
+        """Restart daemons, or ask for the opposite, while a VM is slow to start again."""
+        machine, _ = self._choose()
+        self.world.start_seconds = self.random.choice((0.5, 3.0))
+        tasks.create_task(self.request(REBOOT, machine.name, [*self.hosts]))
+        for _ in range(self.random.randint(1, 3)):
+            await self._pause(0.3, 3.0)
+            number = self.random.choice([*self.hosts])
+            if self.random.random() < 0.2:
+                tasks.create_task(self.request(OFF, machine.name, [number]))
+            else:
+                await self._silence(number)
+                await self._pause(0.1, 2.0)
+                self.repair()
+        await asyncio.sleep(5)
+        self.world.start_seconds = 0
 
     async def _stop_cleanly(self, number: int) -> None:
         if self.random.random() < 0.5:

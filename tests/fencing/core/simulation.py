@@ -14,11 +14,14 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
-from tests.fencing.core.machines import GroundTruth, Hypervisor, VirtualMachine
+from tests.fencing.core.machines import REQUEST, GroundTruth, Hypervisor, VirtualMachine
 from tests.simulation.model_cluster import ModelCluster
 from unisono._base.errors import CommitUnknown, UsageError
 from unisono._base.ids import SECOND
 from unisono.fencing.core.backend import Outcome, Result
+from unisono.fencing.core.cluster import PowerJob
+from unisono.fencing.core.inquiry import Inquiry
+from unisono.fencing.core.operations import StatusQuery
 from unisono.fencing.core.records import Records
 from unisono.fencing.core.schema import ClusterSettings
 from unisono.fencing.core.versions import HostVersion, Roster
@@ -223,6 +226,8 @@ class Simulation:
         self.changes = 0
         """Number of faults and repairs so far."""
         self._requests = 0
+        self._keys: dict[int, str] = {}
+        """The request of each query."""
 
     def log(self, actor: object, text: str) -> None:
         """Append a line to the event log that is shown on failure."""
@@ -245,6 +250,7 @@ class Simulation:
         hook = partial(self.world.hooks.get, host.number)
         group = HostGroup(hypervisor, settings, host.keys, host.disk.open(), log, clock, hook)
         group.cluster.roster = Roster(host.version)
+        self._trace_commands(group)
         group.cluster.names = {number: f"host{number}" for number in self.hosts}
         source = (FenceAgent if self.world.has_fence_agent else History)(self.world)
         host.confirmer = Confirmer(group, [source], self._is_reachable)
@@ -256,6 +262,22 @@ class Simulation:
             acquiring.cancel()
             confirming.cancel()
 
+    def _trace_commands(self, group: HostGroup) -> None:
+        """Let the hypervisor know the request behind each command."""
+        start_query, run_command = group.cluster.start_query, group._run_command
+
+        def note_query(inquiry: Inquiry) -> StatusQuery:
+            query = start_query(inquiry)
+            self._keys[query.query_id] = query.key
+            return query
+
+        async def run_for_request(job: PowerJob) -> None:
+            REQUEST.set(self._keys[job.query_id])
+            await run_command(job)
+
+        vars(group.cluster)["start_query"] = note_query
+        vars(group)["_run_command"] = run_for_request
+
     async def _is_reachable(self, number: int) -> bool:
         return number in self.world.powered - self.world.firewalled
 
@@ -263,8 +285,8 @@ class Simulation:
         """Stop a daemon cleanly, as SIGTERM would."""
         self.log("fault", f"the daemon of host{number} is stopped")
         host = self.hosts[number]
-        if host.group is not None:
-            host.group.stop()
+        if host.backend is not None:
+            await host.backend.close()
             await asyncio.sleep(0.5)
         host.kill()
 

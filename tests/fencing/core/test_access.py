@@ -20,11 +20,12 @@ from unisono.fencing.core.admission import (
 )
 from unisono.fencing.core.backend import Inventory, Machine, Outcome, Result, find
 from unisono.fencing.core.configuration import load
-from unisono.fencing.limits import FENCING_DUPLICATE_WINDOW_SECONDS
+from unisono.fencing.limits import FENCING_DUPLICATE_WINDOW_SECONDS, FENCING_START_WINDOW_SECONDS
 from unisono.fencing.wire.protocol import (
     FAMILY_IPV4,
     FAMILY_IPV6,
     OFF,
+    REBOOT,
     STATUS,
     Request,
     encode_request,
@@ -145,14 +146,18 @@ def test_queries_do_not_evict_power_requests_from_replay_cache(
     assert stored == [b"a" * 20, b"b" * 20, b"before".ljust(20)]
 
 
-def test_answered_request_is_suppressed_temporarily() -> None:
-    current, key = ActiveRequests(), (OFF, 5, "web")
+@pytest.mark.parametrize(
+    ("action", "seconds"),
+    [(OFF, FENCING_DUPLICATE_WINDOW_SECONDS), (REBOOT, FENCING_START_WINDOW_SECONDS)],
+)
+def test_answered_request_is_suppressed_temporarily(action: int, seconds: int) -> None:
+    current, key = ActiveRequests(), (action, 5, "web")
     assert current.begin(key, "a", 0) and not current.begin(key, "a", 0)
     current.end(key, 0, is_answered=False)
     assert current.begin(key, "a", 0)
     current.end(key, 0, is_answered=True)
-    assert not current.begin(key, "a", FENCING_DUPLICATE_WINDOW_SECONDS * SECOND - 1)
-    assert current.begin(key, "a", FENCING_DUPLICATE_WINDOW_SECONDS * SECOND)
+    assert not current.begin(key, "a", seconds * SECOND - 1)
+    assert current.begin(key, "a", seconds * SECOND)
 
 
 def test_oldest_answered_request_is_evicted_at_limit(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -29,6 +29,7 @@ from unisono.fencing.limits import (
     FENCING_QUERY_REPLAY_CACHE_MAX,
     FENCING_RESERVE_HASH_RATE,
     FENCING_SOURCES_MAX,
+    FENCING_START_WINDOW_SECONDS,
 )
 from unisono.fencing.wire.protocol import (
     BLOCK_BYTES,
@@ -423,6 +424,8 @@ class ActiveRequests:
         """Mark a request as finished. An unanswered one may be retransmitted."""
         self._running.pop(request, None)
         if is_answered:
-            self._answered[request] = now + FENCING_DUPLICATE_WINDOW_SECONDS * SECOND
+            is_start = request[0] in (ON, REBOOT)
+            seconds = FENCING_START_WINDOW_SECONDS if is_start else FENCING_DUPLICATE_WINDOW_SECONDS
+            self._answered[request] = now + seconds * SECOND
             if len(self._answered) > FENCING_QUERY_REPLAY_CACHE_MAX:
                 del self._answered[next(iter(self._answered))]

@@ -14,7 +14,7 @@ from unisono._base.config.grammar import printable
 from unisono._base.errors import CommitUnknown, UsageError
 from unisono.fencing.core.backend import Inventory, Machine, Outcome, Result
 from unisono.fencing.core.decision import Decision, HostState, PowerState, Presence, Step, describe
-from unisono.fencing.core.inquiry import COMMAND_FAILURES_MAX, Inquiry, KnownHost, assess
+from unisono.fencing.core.inquiry import COMMAND_FAILURES_MAX, STARTS, Inquiry, KnownHost, assess
 from unisono.fencing.core.operations import (
     CommandResult,
     PowerCommand,
@@ -162,8 +162,16 @@ class ClusterBackend:
                 await self._group.commit(ReleaseRequest(request))
 
     async def close(self) -> None:
-        """Leave the group, which makes `HostGroup.run` return."""
-        self._group.stop()
+        """Finish the power operations that this host executes or coordinates, and leave the group.
+
+        Agents do not repeat a request, and a VM cannot start again without its host's daemon.
+        """
+        group, inquiries = self._group, self._group.cluster.inquiries
+        with suppress(TimeoutError):
+            async with asyncio.timeout(COMMAND_SECONDS_MAX):
+                while group.commands or any(each.has_commanded for each in inquiries.values()):
+                    await group.next_message(RETRY_SECONDS)
+        group.stop()
 
     # -- Request coordination ----------------------------------------------------------------------
 
@@ -171,6 +179,8 @@ class ClusterBackend:
         self, action: int, target: str, request: str, only: str = "", *, is_preview: bool = False
     ) -> Result:
         key = request or secrets.token_hex(16)
+        if self._group.cluster.find_starter(key, loop_time()):
+            return Result(Outcome.SILENT, "the request has already been executed")
         inquiry = Inquiry(
             key,
             STATUS if action == EXPLAIN else action,
@@ -274,11 +284,22 @@ class ClusterBackend:
     async def _send_commands(self, inquiry: Inquiry, decision: Decision) -> None:
         """Send the decision's power commands and wait for their results."""
         commands, virtd_nodes = inquiry.start_commands(decision), self._group.cluster.virtd_nodes
+        daemons = {(node, host.record.incarnation) for node, host in self.known_hosts().items()}
         await self._group.commit(*(each for each in commands if each.node not in virtd_nodes))
         for command in commands:
             if command.node in virtd_nodes:
                 await self._forward(inquiry, command)
-        if not await self._wait(inquiry.has_all_results, COMMAND_SECONDS_MAX):
+
+        def is_done(peers: frozenset[int]) -> bool:
+            if decision.action not in STARTS:
+                return inquiry.has_all_results(peers)
+            # A start is not repeated, so a daemon that is merely out of reach is waited for.
+            records = self._group.cluster.records.hosts.values()
+            return inquiry.has_all_results(
+                [host.node for host in records if (host.node, host.incarnation) in daemons]
+            )
+
+        if not await self._wait(is_done, COMMAND_SECONDS_MAX):
             inquiry.failures.append(
                 f"a host did not report the result within {COMMAND_SECONDS_MAX:g} s: check its log"
             )

@@ -31,6 +31,7 @@ from unisono.engine.values import Gap, Reason, Ring, View
 from unisono.fencing.core.backend import DISCARD, Outcome
 from unisono.fencing.core.cluster import Cluster, Job, PowerJob, QueryJob, RejectJob
 from unisono.fencing.core.decision import PowerState
+from unisono.fencing.core.inquiry import OUT_OF_DATE
 from unisono.fencing.core.operations import (
     CommandResult,
     Heartbeat,
@@ -129,6 +130,8 @@ class HostGroup:
         self._has_sent_table = self._has_resigned = False
         self._version = clock()
         self.is_unsaved = asyncio.Event()
+        self.commands = 0
+        """The number of power commands whose result this host has yet to report."""
         self._missing = 0
         """The number of daemons that the replica is waiting for, until that has been explained."""
         self._announced: HostInventory | None = None
@@ -567,9 +570,13 @@ class HostGroup:
                 await self.commit(StoreReply(job.request_id), checks_ring=False)
             return
         if isinstance(job, RejectJob):
-            await self.commit(CommandResult(*job, Outcome.SILENT, "the command was out of date"))
+            await self.commit(CommandResult(*job, Outcome.SILENT, OUT_OF_DATE))
             return
-        await self._run_command(job)
+        self.commands += 1
+        try:
+            await self._run_command(job)
+        finally:
+            self.commands -= 1
 
     async def _run_command(self, job: PowerJob) -> None:
         cluster = self.cluster

@@ -46,7 +46,14 @@ from unisono.fencing.limits import (
     FENCING_HANDSHAKE_SECONDS_MAX,
     FENCING_SEND_SECONDS_MAX,
 )
-from unisono.fencing.wire.protocol import BLOCK_BYTES, REQUEST_BYTES, SUCCESS, answer_challenge
+from unisono.fencing.wire.protocol import (
+    BLOCK_BYTES,
+    ON,
+    REBOOT,
+    REQUEST_BYTES,
+    SUCCESS,
+    answer_challenge,
+)
 
 REQUEST_SECONDS_MAX: Final = 1.0
 """Time allowed between accepting a connection and receiving its complete request."""
@@ -129,8 +136,9 @@ class SignedListener:
     async def _serve_connection(self, stream: socket.socket, admitted: Admitted) -> bool | None:
         """Authenticate the agent, execute its request and send the response.
 
-        Return whether the response was sent, or None if authentication failed. OSError also means
-        that nothing was executed.
+        Return whether the response was sent or a VM may have been started, so that the request must
+        not be repeated. Return None if authentication failed. OSError also means that nothing was
+        executed.
         """
         context, source, name = self._context, admitted.source, self._signed.name
         try:
@@ -150,8 +158,8 @@ class SignedListener:
                     admitted.request, source, name, admitted.time
                 )
         except TimeoutError:
-            return False
-        return await send_response(stream, response)
+            response = Response(None)
+        return await send_response(stream, response) or admitted.request.action in (ON, REBOOT)
 
 
 class StreamListener(SignedListener):
