@@ -24,7 +24,7 @@ from unisono._base.version import VERSION
 from unisono.fencing.core.admission import FINGERPRINT_BYTES
 from unisono.fencing.core.cluster import Cluster
 from unisono.fencing.core.last_runs import encode_announcement
-from unisono.fencing.core.operations import Operation, decode_operation, encode_operation
+from unisono.fencing.core.operations import Operation, decode_operation, encode_operation, exists_at
 from unisono.fencing.core.records import Records
 from unisono.fencing.core.versions import GROUP_LEVELS, STATE_LEVELS, HostVersion
 from unisono.fencing.daemon import state_files
@@ -58,13 +58,14 @@ def test_group_protocol_is_unchanged(level: int) -> None:
     """The snapshot after each operation also records what the operation means."""
     assert {type(each) for each in OPERATIONS} == {*get_args(Operation)}
     records, lines = Records(), []
-    for operation in OPERATIONS:
+    for operation in (each for each in OPERATIONS if exists_at(type(each), level)):
         data, before = encode_operation(operation, level), [*records.snapshot(level)]
         records.restore(before)
-        records.apply(decode_operation(data)[1], 1)
+        records.apply(decode_operation(data)[1], 1, level)
         changes = (each for each in records.snapshot(level) if each not in before)
         lines += [data.decode(), *(f"    {each.decode()}" for each in changes)]
-    compare(f"group-level-{level}.txt", [*lines, *describe(Operation)])
+    kinds = (kind for kind in get_args(Operation) if exists_at(kind, level))
+    compare(f"group-level-{level}.txt", [*lines, *describe(*kinds)])
 
 
 async def test_state_directory_is_unchanged(tmp_path: Path) -> None:

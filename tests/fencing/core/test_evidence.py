@@ -51,7 +51,9 @@ class Script(Simulation):
     async def status(self) -> Outcome:
         """Return the status of the VM, after checking that the list agrees."""
         outcome = await self.explain("vm1", 1)
-        assert (await self.list_machines(1))["vm1"] == (outcome is not Outcome.IS_OFF)
+        listed = await self.list_machines(1)
+        is_gone = not self.vm.instances and not self.vm.defined & self.world.powered
+        assert listed.get("vm1", False if is_gone else None) == (outcome is not Outcome.IS_OFF)
         return outcome
 
     async def lose(self, number: int) -> None:

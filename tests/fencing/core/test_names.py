@@ -65,7 +65,7 @@ def test_name_is_resolved(history: str, to_stop: str, to_start: str) -> None:
     for action, expected in (OFF, to_stop), (REBOOT, to_stop), (STATUS, to_stop), (ON, to_start):
         for table in machines, machines.split_by_target()["web"]:
             inquiry = Inquiry("key", action, "web")
-            error, _ = inquiry.predict(table, {}, (1, 2))
+            error, _ = inquiry.predict(table, {}, (1, 2), {})
             assert (error or inquiry.identity) == expected
 
 

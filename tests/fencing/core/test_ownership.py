@@ -384,7 +384,8 @@ def test_lone_daemon_vouches_for_a_name_only_if_it_cannot_have_been_reused() -> 
         for number in (2, 3):
             s.hosts[number].kill()
         await restart(s, 1)
-        assert await s.status() is Outcome.FAILED
+        assert await s.explain("vm1", 1) is Outcome.FAILED
+        assert "vm1" not in await s.list_machines(1)
         assert await s.explain(s.vm.uuid, 1) is Outcome.IS_OFF
         s.world.stop(s.world.machines[1], *s.world.machines[1].instances)
         assert await s.explain("vm2", 1) is Outcome.IS_OFF

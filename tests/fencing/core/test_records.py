@@ -18,9 +18,11 @@ from unisono.fencing.core.operations import (
     Heartbeat,
     HostFenced,
     HostInventory,
+    HostRefusals,
     HostResigned,
     Listing,
     MachineConfirmed,
+    MachinesForgotten,
     Operation,
     PowerCommand,
     ReleaseRequest,
@@ -51,19 +53,22 @@ OPERATIONS: tuple[Operation, ...] = (
     VirtdInventory(3, [WEB]),
     HostInventory(7, 5, 0, "host1", [WEB_OFF], migrated=(WEB.uuid,), departures=("mark",)),
     MachineConfirmed(WEB.uuid, 1),
+    HostRefusals({WEB.uuid: "it is saved"}), MachinesForgotten([WEB.uuid]),
 )  # fmt: skip
 
 
 @in_one_test("operation", OPERATIONS)
 def test_operations_round_trip(operation: Operation) -> None:
-    assert decode_operation(encode_operation(operation)) == (GROUP_LEVELS.low, operation)
+    level = GROUP_LEVELS.high
+    assert decode_operation(encode_operation(operation, level)) == (level, operation)
 
 
 @in_one_test(
     "data",
     [
         b"", b"7", b"[]", b"{}", b'{"Heartbeat": 1}', b"\xff", b'[6, "HostInventory"]',
-        b'[6, "Other"]', b"[[]]", b"[Infinity]", b'["Heartbeat"]',
+        b'[6, "Other"]', b'[6, "MachinesForgotten", []]',
+        b"[[]]", b"[Infinity]", b'["Heartbeat"]',
         b'[6, "Heartbeat", 1]', b'[6, "StoreReply", "3"]', b'[6, "StoreReply", true]',
         b"[" * 100_000,
         b'[6, "StatusReply", 1, 2, "MAYBE", 0, 0]',
@@ -395,8 +400,9 @@ def test_recreated_vm_hides_its_predecessor() -> None:
     records = Records()
     for uuid in ("old", "new"):
         announce(records, 1, WEB._replace(uuid=uuid))
+    assert records.machines.list_all([1]) == [("web", "new", True)]
     announce(records, 1)
-    assert records.machines.list_all([1]) == [("web", "new", False)]
+    assert not records.machines.list_all([1])
     assert records.machines.resolve("web", [1]) == ["new"]
     announce(records, 1, Listing("shop", "old", PowerState.ON))  # the name may mean this one
     assert not records.machines.resolve("web", [1])

@@ -13,7 +13,7 @@ from typing import Final
 from unisono._base.config.grammar import printable
 from unisono._base.errors import CommitUnknown, UsageError
 from unisono.fencing.core.backend import Inventory, Machine, Outcome, Result
-from unisono.fencing.core.decision import Decision, HostState, PowerState, Presence, Step, describe
+from unisono.fencing.core.decision import Decision, HostState, PowerState, Presence, Step
 from unisono.fencing.core.inquiry import COMMAND_FAILURES_MAX, STARTS, Inquiry, KnownHost, assess
 from unisono.fencing.core.operations import (
     CommandResult,
@@ -81,8 +81,8 @@ class ClusterBackend:
             cluster.forget(inquiry)
         return Inventory(
             tuple(
-                vm._replace(is_on=vm.is_on or not verified or bool(error or blocking))
-                for vm, error, blocking in self._predict(verified)
+                vm._replace(is_on=vm.is_on or not verified or bool(refusal))
+                for vm, refusal, _ in self._predict(verified)
             )
         )
 
@@ -91,7 +91,7 @@ class ClusterBackend:
         while True:
             await self._query(inquiry)
             if self._find_verified(inquiry) is not None:
-                await self._check_evidence(*self._group.cluster.records.machines.records)
+                await self._check_evidence(*self._group.cluster.records.machines.find_existing())
                 if (verified := self._find_verified(inquiry)) is not None:
                     return verified
 
@@ -106,9 +106,11 @@ class ClusterBackend:
     ) -> Iterator[tuple[Machine, str, list[HostState]]]:
         """Yield each VM with the result of `Inquiry.predict` for a request to fence it by name."""
         machines, hosts = self._group.cluster.records.machines, self.known_hosts()
-        parts = machines.split_by_target()
+        parts, cluster = machines.split_by_target(), self._group.cluster
+        refusals = cluster.refusals | {cluster.node: self._group.local.refusals}
         for vm in machines.list_all(responsive):
-            yield vm, *Inquiry("", OFF, vm.name).predict(parts[vm.name.lower()], hosts, responsive)
+            inquiry = Inquiry("", OFF, vm.name)
+            yield vm, *inquiry.predict(parts[vm.name.lower()], hosts, responsive, refusals)
 
     def find_blocked(self) -> dict[str, tuple[str, list[HostState]]]:
         """Return the result of `Inquiry.predict` by name, if only the healthy hosts replied."""
@@ -122,9 +124,9 @@ class ClusterBackend:
         """Return the reason why a request would not succeed now, by the name of each such VM."""
         reason = self._group.unavailable_reason
         return {
-            name: reason or error or describe(hosts[0])
-            for name, (error, hosts) in self.find_blocked().items()
-            if reason or error or hosts
+            name: reason or refusal
+            for name, (refusal, _) in self.find_blocked().items()
+            if reason or refusal
         }
 
     def find_conflicts(self) -> dict[str, str]:

@@ -36,7 +36,9 @@ from unisono.fencing.core.operations import (
     CommandResult,
     Heartbeat,
     HostInventory,
+    HostRefusals,
     HostResigned,
+    MachinesForgotten,
     Operation,
     Standing,
     StatusReply,
@@ -44,10 +46,11 @@ from unisono.fencing.core.operations import (
     StoreReply,
     StoreRequest,
     encode_operation,
+    exists_at,
 )
 from unisono.fencing.core.records import Records
 from unisono.fencing.core.schema import ClusterSettings
-from unisono.fencing.core.versions import HostVersion, UnsupportedLevel
+from unisono.fencing.core.versions import FORGETTING_LEVEL, HostVersion, UnsupportedLevel
 from unisono.fencing.daemon.local_backend import LocalBackend
 from unisono.fencing.daemon.local_host import LocalHost, Scan
 from unisono.fencing.daemon.owners_file import Disk, OwnersFile
@@ -91,6 +94,8 @@ LEAVE_SECONDS_MAX: Final = 4.5
 """Time for a resignation. The cluster daemon takes 5 s of silence in its vote for a veto."""
 SAVE_SECONDS: Final = 0.2
 """Shortest interval between background writes of the table."""
+FORGET_SECONDS: Final = 2.0
+"""Interval between searches for expired records."""
 VERSION_GAP: Final = 2**32
 """More inventories than a daemon can have announced without storing them."""
 SHUTTING_DOWN: Final = "unisono-fenced is shutting down"
@@ -134,7 +139,7 @@ class HostGroup:
         """The number of power commands whose result this host has yet to report."""
         self._missing = 0
         """The number of daemons that the replica is waiting for, until that has been explained."""
-        self._announced: HostInventory | None = None
+        self._announced: tuple[HostInventory, HostRefusals, int] | None = None
         self._logged_mismatches: set[str] = set()
         self._error = SYNCHRONIZING
         """The reason why there is no replicated state, or "" if there is."""
@@ -228,7 +233,8 @@ class HostGroup:
             raise
         level = self.cluster.roster.level
         marker = barrier.request() if checks_ring else 0
-        await replica.commit(*(encode_operation(each, level) for each in operations))
+        known = (each for each in operations if exists_at(type(each), level))
+        await replica.commit(*(encode_operation(each, level) for each in known))
         await barrier.wait(marker)
 
     async def announce(self) -> None:
@@ -385,6 +391,7 @@ class HostGroup:
                         self._report(),
                         self._announce_returns(),
                         self._keep_saved(),
+                        self._forget_expired(),
                         self._follow_versions(),
                         self._follow_node_list(host),
                         host.watch_quorum(partial(self._notify, is_change=True)),
@@ -622,13 +629,15 @@ class HostGroup:
             **report._asdict(), standing=tenure.standing, held=tuple(sorted(tenure.held)),
             nodes=tuple(sorted(cluster.expected_nodes)),
         )  # fmt: skip
-        if self._has_resigned or (inventory == self._announced and not checked):
+        refusals = HostRefusals(self.local.refusals)
+        announced = inventory, refusals, cluster.roster.level
+        if self._has_resigned or (announced == self._announced and not checked):
             return []
         table = [] if self._has_sent_table else self._table
-        self._announced, self._has_sent_table = inventory, True
+        self._announced, self._has_sent_table = announced, True
         self._version += 1
         inventory = inventory._replace(version=self._version, checked=checked, ring=cluster.ring)
-        return [*table, inventory]
+        return [*table, inventory, refusals] if refusals.reasons else [*table, inventory]
 
     async def _announce_returns(self) -> None:
         while True:
@@ -645,6 +654,22 @@ class HostGroup:
             if not self._table:
                 await self.file.save()
             await asyncio.sleep(SAVE_SECONDS)
+
+    async def _forget_expired(self) -> None:
+        """Drop the expired records of this host's VMs, and of those that no host holds."""
+        cluster = self.cluster
+        while True:
+            await asyncio.sleep(FORGET_SECONDS)
+            if self.unavailable_reason or cluster.roster.level < FORGETTING_LEVEL:
+                continue
+            expired = cluster.records.machines.find_forgettable(cluster.node)
+            cluster.tenure.held.difference_update(expired)
+            # Until that is stored, a restart could bring back the right to start one of them
+            # without asking, while the others no longer wait for this host.
+            if expired and await self.file.save():
+                expired = [each for each in expired if each not in cluster.tenure.held]
+                for at in range(0, len(expired), FENCING_HOST_MACHINES_MAX):
+                    await self.commit(MachinesForgotten(expired[at:][:FENCING_HOST_MACHINES_MAX]))
 
     async def _resign(self) -> None:
         """Announce the final inventory, and let the remaining hosts go on without this one."""

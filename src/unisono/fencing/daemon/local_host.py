@@ -20,6 +20,7 @@ from unisono.fencing.limits import FENCING_HOST_MACHINES_MAX
 
 INVENTORY_SECONDS_MAX: Final = 2.0
 """Time after which a hypervisor is reported as unresponsive."""
+REASON_CHARACTERS_MAX: Final = 300
 
 
 class Report(NamedTuple):
@@ -43,6 +44,7 @@ class Scan(NamedTuple):
     ended: frozenset[str] = frozenset()
     migrated: Mapping[str, str] = MappingProxyType({})
     """The mark of each migration, by identity."""
+    refusals: Mapping[str, str] = MappingProxyType({})
 
     def state_of(self, identity: str) -> PowerState:
         """Return a VM's state. An incomplete scan can show only that it is on."""
@@ -76,6 +78,12 @@ class LocalHost:
     def is_outdated(self) -> bool:
         """Whether a hypervisor has had an event since the latest scan began."""
         return self._latest.changes_before != self._changes
+
+    @property
+    def refusals(self) -> dict[str, str]:
+        """The latest `Inventory.refusals`, cut to the size of a message."""
+        found = sorted(self._latest.refusals.items())[:FENCING_HOST_MACHINES_MAX]
+        return {identity: reason[:REASON_CHARACTERS_MAX] for identity, reason in found}
 
     def admit(self, name: str, uuid: str) -> None:
         """Report a VM as starting until a later scan shows what became of it.
@@ -121,6 +129,7 @@ class LocalHost:
             self._changes,
             inventory.ended,
             {key: inventory.departures.get(key, "") for key in inventory.migrated},
+            inventory.refusals,
         )
         if tick > self._latest_tick:
             self._latest, self._latest_tick = scan, tick

@@ -1,0 +1,53 @@
+"""Every host's checks name a VM for which `off` fails on its own host, which is host 2."""
+
+import asyncio
+
+import pytest
+
+from tests.fencing.core.test_evidence import ALL, Script, play
+from tests.fencing.core.test_gone_vms import PREVIOUS
+from tests.fencing.core.test_versions import install
+from tests.simulation.model_cluster import ModelCluster
+from unisono.fencing.core.backend import UNSURE_TEXT, Outcome
+from unisono.fencing.core.versions import HostVersion
+from unisono.fencing.wire.protocol import OFF
+
+pytestmark = pytest.mark.long
+NAMED = {"vm1": "on host2, it was saved to a file"}
+
+
+def predict(s: Script) -> list[dict[str, str]]:
+    return [host.backend.find_unfenceable() for host in s.hosts.values() if host.backend]
+
+
+async def save_both(s: Script) -> None:
+    """Save vm1 to a file, and vm2 to a managed image."""
+    s.world.refusals[s.vm.uuid] = "it was saved to a file"
+    for machine in s.world.machines:
+        s.world.save(machine)
+    await asyncio.sleep(1)
+
+
+def test_checks_agree_with_requests_for_saved_vms() -> None:
+    async def script(s: Script) -> None:
+        await save_both(s)
+        assert predict(s) == [NAMED] * 3
+        results = [await s.request(OFF, name, [1]) for name in ("vm1", "vm2")]
+        assert [each and each.outcome for each in results] == [Outcome.FAILED, Outcome.DONE]
+        assert await s.world.start(s.vm, 2)
+        await asyncio.sleep(1)
+        assert predict(s) == [{}] * 3
+
+    play(script, ALL, kind=ModelCluster)
+
+
+def test_saved_vms_of_other_hosts_are_doubted_at_the_previous_level() -> None:
+    async def script(s: Script) -> None:
+        await save_both(s)
+        await install(s, 3, PREVIOUS)
+        assert predict(s)[:2] == [dict.fromkeys(("vm1", "vm2"), UNSURE_TEXT), NAMED]
+        await install(s, 3, HostVersion())
+        await asyncio.sleep(2)
+        assert predict(s) == [NAMED] * 3
+
+    play(script, ALL, kind=ModelCluster)
