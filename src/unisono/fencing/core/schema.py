@@ -76,8 +76,8 @@ SECTIONS: Final[dict[str, SectionSchema]] = {row.path: row for row in (
             "without cluster mode, this also applies to VMs for which the host cannot vouch."),
         keyword("single_host", "no", "yes no",
             "Declare that no other host can run this host's VMs. Otherwise a host without cluster "
-            "mode reports a VM as off only if it saw the VM's last run end and no other host "
-            "objects."),
+            "mode reports a VM as off only if it saw the VM's last run end and every known host "
+            "confirms it."),
         keyword("start_on_reboot", "no", "yes no", "Whether a reboot starts a VM that is off."),
         keyword("insecure", "no", "yes no",
             "Allow `none` for hash and auth, and cluster.fence_virtd_group."),
