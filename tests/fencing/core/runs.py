@@ -447,7 +447,7 @@ class Run(Simulation):
         machine, number = self._choose()
         for host in self.hosts:
             self._kill_daemon(host)
-        if self.random.random() < 0.3 and all(len(vm.instances) < 2 for vm in self.world.machines):
+        if self.random.random() < 0.3:
             self.hosts[self.random.choice([*self.hosts])].disk.files.clear()
         for host in self.hosts.keys() - {self.random.choice((0, number))}:
             self.start_daemon(host)

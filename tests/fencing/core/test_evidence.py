@@ -301,6 +301,23 @@ def test_fencing_does_not_count_after_a_pause_that_looks_like_a_majority() -> No
     play(script, hosts=5)
 
 
+def test_minority_does_not_answer_without_a_quorum_provider() -> None:
+    def settings_without_provider(*arguments: Any, **options: Any) -> object:
+        settings = engine_settings(*arguments, **options)
+        return replace(settings, quorum=replace(settings.quorum, votequorum=False))
+
+    async def script(s: Script) -> None:
+        assert await s.ask(OFF) is Outcome.DONE
+        s.isolate(1)
+        await asyncio.sleep(3)
+        assert await s.world.start(s.vm, 3)
+        assert await s.ask(OFF) is Outcome.SILENT
+        assert any("host1: not answering requests: this partition has no" in x for x in s.lines)
+
+    with patch("unisono.testing.cluster.engine_settings", settings_without_provider):
+        play(script, ALL)
+
+
 def test_retirement_survives_time_in_a_minority() -> None:
     async def script(s: Script) -> None:
         await s.lose(2)

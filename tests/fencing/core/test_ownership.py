@@ -269,6 +269,17 @@ def test_hook_is_withdrawn_only_once_every_holder_knows() -> None:
     play(script, ALL, 3)
 
 
+def test_host_vouches_for_its_running_vm_after_a_clean_restart_without_the_peer() -> None:
+    async def script(s: Script) -> None:
+        await move(s, 1)
+        await s.stop_daemon(1)
+        await s.lose(2)
+        await restart(s, 1)
+        assert await s.ask(OFF) is Outcome.DONE
+
+    play(script)
+
+
 def test_two_copies_are_fenced_after_a_cold_start_without_the_third_host() -> None:
     async def script(s: Script) -> None:
         await asyncio.gather(*map(s.lose, ALL))

@@ -374,7 +374,7 @@ def test_migration_that_the_previous_release_has_stored_stays_open(suspects: str
 
 
 def test_open_migration_is_stored_as_one_that_no_host_can_account_for() -> None:
-    """Release 0.5.0 waits for such a VM, whichever hosts it sees return or be fenced."""
+    """A reader of state level 1 waits for it, whichever hosts it sees return or be fenced."""
     stored = json.loads(migrated().dump_table()[-1])[2]
     assert (stored["migration"], stored["is_expected"], stored["suspects"]) == (1, False, [])
 

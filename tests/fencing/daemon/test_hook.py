@@ -24,7 +24,7 @@ from unisono.fencing.core.decision import PowerState
 from unisono.fencing.core.hook_script import render_hook
 from unisono.fencing.core.records import MachineRecord
 from unisono.fencing.daemon import main, reachability
-from unisono.fencing.daemon.hook import HookMonitor
+from unisono.fencing.daemon.hook import UNREACHABLE, HookMonitor
 from unisono.fencing.daemon.hypervisors.hypervisor import NullHypervisor
 from unisono.fencing.daemon.local_backend import LocalBackend
 from unisono.fencing.daemon.local_host import LocalHost
@@ -275,6 +275,26 @@ async def test_scan_that_began_earlier_covers_neither_the_hook_nor_its_vms() -> 
     await local.scan()
     machines, _, is_guarded, *_ = local.report()
     assert ([vm.name for vm in machines], is_guarded) == (["db"], True)
+
+
+@pytest.mark.usefixtures("frozen_time")
+@pytest.mark.parametrize("was_guarded", [False, True])
+@pytest.mark.parametrize("verdict", ["", "not called"])
+async def test_restarted_daemon_stays_guarded_until_libvirtd_responds(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, verdict: str, was_guarded: bool
+) -> None:
+    problems = [UNREACHABLE, verdict]
+    monkeypatch.setattr("unisono.fencing.daemon.hook._probe", lambda uri, count: problems.pop(0))
+    monitor = HookMonitor(print, tmp_path / "unused", Path(sys.executable))
+    monitor.backends = [("libvirt", "qemu:///system")]
+    local = LocalHost(LocalBackend([NullHypervisor("db")]), monitor.reliable_version)
+    local.was_guarded, results = was_guarded, []
+    while problems:
+        await monitor.verify()
+        await local.scan()
+        results.append(local.report().is_guarded)
+    monitor.close()
+    assert results == [was_guarded, not verdict]
 
 
 @pytest.mark.usefixtures("frozen_time")

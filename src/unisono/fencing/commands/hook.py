@@ -63,7 +63,8 @@ def status(directory: Path | None) -> HookState:
 def install(directory: Path | None) -> HookState:
     """Write the hook and make libvirtd load it; raise ControlError on failure."""
     try:
-        write_hook(directory)
+        if not write_hook(directory):
+            locate_hook(directory).touch()  # after a failed removal, the daemon tests it again
     except OSError as reason:
         text = f"cannot write {locate_hook(directory)}: {reason.strerror}; run this as root"
         raise ControlError(text) from reason

@@ -64,7 +64,7 @@ class ClusterMode:
         paths = unused_hook_path(control_socket), locate_hook(directory)
         self.hook = HookMonitor(log, *paths, is_wanted=settings.uses_hook)
         disk = StateDirectory(state_dir, control_socket.parent)
-        self._group = HostGroup(local, settings, keys, disk, log, hook=self.hook.active_version)
+        self._group = HostGroup(local, settings, keys, disk, log, hook=self.hook.reliable_version)
         self.guest_keys = self._group.guest_keys
         self.hook.on_change = self._group.local.is_stale.set
         sources = make_sources(

@@ -39,6 +39,7 @@ from unisono.fencing.core.records import HostRecord, MachineRecord
 from unisono.fencing.daemon.cluster import ClusterBackend
 from unisono.fencing.daemon.host_group import HostGroup
 from unisono.fencing.daemon.hypervisors.libvirt_hypervisor import has_failed, load_libvirt
+from unisono.fencing.daemon.local_host import UNTESTED
 from unisono.fencing.daemon.owners_file import Disk, delete_durably
 from unisono.fencing.hook_file import reload_libvirt
 from unisono.fencing.wire.protocol import ON
@@ -62,6 +63,7 @@ PROBE_XML: Final = f"""
 BEING_REMOVED: Final = "it is being removed"
 NOT_INSTALLED: Final = "it is not installed: run `unisono fence hook install`"
 NOT_CALLED: Final = "libvirtd does not call it: reload libvirtd"
+UNREACHABLE: Final = "libvirtd is not responding"
 OPTED_OUT: Final = 'cluster.hook is "no"'
 AUTOSTART_FILE: Final = "autostart.json"
 AUTOSTART_RETRY_SECONDS: Final = (0.5, 1.5)
@@ -220,6 +222,7 @@ class HookMonitor:
         self._unused = unused
         self.is_wanted = is_wanted
         self._is_disabled = False
+        self._is_untested = is_wanted
         self.backends: Sequence[tuple[str, str]] = ()
         """The kind and location of each hypervisor. The hook must guard all of them."""
         self.refused_probes = 0
@@ -244,9 +247,14 @@ class HookMonitor:
         """Return a value that identifies the verified hook, or None if there is none right now."""
         return self._verified if self._verified and self._verified == self._version() else None
 
+    def reliable_version(self) -> object:
+        """Return `active_version`, or UNTESTED until libvirtd has responded to a test."""
+        is_untested = self._is_untested and self.is_installed and is_local(self.backends)
+        return UNTESTED if is_untested else self.active_version()
+
     def release(self) -> None:
         """Stop relying on the hook, because it is about to be removed."""
-        self._released, self._verified = self._version(), None
+        self._released, self._verified, self._is_untested = self._version(), None, False
 
     async def disable(self) -> None:
         """Make an unwanted hook admit all VMs; raise OSError on failure."""
@@ -306,6 +314,7 @@ class HookMonitor:
             if not problem and version == self._released:
                 problem = BEING_REMOVED
             self._verified = None if problem else version
+            self._is_untested &= UNREACHABLE in problem
             if problem.endswith(NOT_CALLED) and is_local(self.backends):
                 reload_libvirt()  # it ignores the signal while it is starting
             if problem != self.problem:
@@ -334,7 +343,7 @@ class HookMonitor:
                     if problem := await self._calls.run(_probe, uri, lambda: self.refused_probes):
                         return f"{uri}: {problem}"
             except (TimeoutError, TooManyCalls):
-                return f"{uri} is not responding"
+                return f"{uri}: {UNREACHABLE}"
         return ""
 
 
@@ -344,7 +353,7 @@ def _probe(uri: str, count_refusals: Callable[[], int]) -> str:
     try:
         connection = libvirt.open(uri or None)
     except libvirt.libvirtError as error:
-        return f"cannot connect: {error}"
+        return f"{UNREACHABLE} ({error})"
     flags = libvirt.VIR_DOMAIN_START_PAUSED | libvirt.VIR_DOMAIN_START_AUTODESTROY
     errors = []
     try:

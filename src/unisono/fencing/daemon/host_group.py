@@ -102,10 +102,6 @@ SHUTTING_DOWN: Final = "unisono-fenced is shutting down"
 RING_STOPPING: Final = "the cluster daemon has been asked to stop"
 SYNCHRONIZING: Final = "the hosts are synchronising their state"
 NO_QUORUM: Final = "this partition has no quorum"
-NO_PROVIDER: Final = (
-    "the cluster has no quorum provider, so every partition will answer requests: set "
-    "quorum.provider (see corosync.conf(5))"
-)
 ACTIONS: Final = {OFF: "off", REBOOT: "reboot", ON: "on", DISCARD: "discard"}
 
 
@@ -179,6 +175,8 @@ class HostGroup:
     @property
     def _has_quorum(self) -> bool | None:
         """Whether the ring has quorum, or None until Corosync has reported that."""
+        if not self._has_provider and self.cluster.is_minority:  # or every partition answers
+            return False
         if self._quorate is None and self._group is not None:
             return self._group.host.find_quorum(self.cluster.ring)
         return self._quorate
@@ -412,13 +410,12 @@ class HostGroup:
         records, cluster.records = cluster.records, Records()
         if own := records.hosts.get(cluster.node):  # the clock may have been set back
             self._version = max(self._version, own.version + VERSION_GAP)
+            self.local.was_guarded = own.is_guarded
         self._table = self._table or records.split_table()
         self._announced, self._has_sent_table, self._has_resigned = None, False, False
 
     async def _read_node_list(self, host: Host) -> None:
         cluster, configuration = self.cluster, await host.read_configuration()
-        if self._has_provider and not configuration.has_quorum_provider:
-            self.log(NO_PROVIDER)
         self._has_provider = configuration.has_quorum_provider
         cluster.names |= configuration.names
         cluster.configured = configuration.nodes
@@ -684,7 +681,8 @@ class HostGroup:
                 self._has_resigned, tenure = True, cluster.tenure
                 if len(cluster.present) > 1 and tenure.standing is Standing.CURRENT:
                     idle = cluster.records.machines.find_held(cluster.node, [PowerState.OFF])
-                    held, ring = tenure.held - idle, cluster.ring
+                    is_guarded, ring = cluster.records.hosts[cluster.node].is_guarded, cluster.ring
+                    held = tenure.held - idle if is_guarded else set()
                     cluster.tenure = replace(tenure, standing=Standing.STALE, held=held)
                     if await self.file.save():
                         await self.commit(HostResigned())

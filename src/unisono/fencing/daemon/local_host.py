@@ -21,6 +21,8 @@ from unisono.fencing.limits import FENCING_HOST_MACHINES_MAX
 INVENTORY_SECONDS_MAX: Final = 2.0
 """Time after which a hypervisor is reported as unresponsive."""
 REASON_CHARACTERS_MAX: Final = 300
+UNTESTED: Final = object()
+"""Stands for a hook that is in place, but cannot be tested until libvirtd responds."""
 
 
 class Report(NamedTuple):
@@ -60,6 +62,11 @@ class LocalHost:
         self.backend = backend
         self.is_stale = asyncio.Event()
         """Set when the report may have changed."""
+        self.was_guarded = False
+        """Whether the others have relied on the hook while this daemon was away.
+
+        They go on until it has been tested, or a hung libvirtd would block the VMs of all hosts.
+        """
         self._hook = hook
         self._guarding_hook: object = None
         """The hook that was active throughout a complete scan, if any."""
@@ -103,7 +110,10 @@ class LocalHost:
     def report(self) -> Report:
         """Return what the cluster must know about this host."""
         machines = self._latest.machines + [listing for listing, _ in self._admitted.values()]
-        is_guarded = self._guarding_hook is not None and self._guarding_hook == self._hook()
+        hook = self._hook()
+        is_tested = hook not in (None, UNTESTED) and hook == self._guarding_hook
+        self.was_guarded &= hook is not None and not is_tested
+        is_guarded = is_tested or self.was_guarded
         ended, migrated = (
             tuple(sorted(each - self._admitted.keys())[:FENCING_HOST_MACHINES_MAX])
             for each in (self._latest.ended, self._latest.migrated.keys())
