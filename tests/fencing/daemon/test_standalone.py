@@ -315,6 +315,15 @@ async def test_checks_name_every_vm_whose_off_is_refused(hosts: list[StandaloneH
     await check("was on another host", b)
 
 
+@pytest.mark.parametrize(("name", "uuid"), [("clone", UUID), ("test", "")])
+async def test_checks_name_vms_that_two_hypervisors_confuse(name: str, uuid: str) -> None:
+    machines = Machine("test", uuid, is_on=True), Machine(name, uuid, is_on=True)
+    backend = StandaloneBackend([FakeHypervisor(vm) for vm in machines])
+    result = await backend.execute(OFF, "test")
+    assert result.outcome is Outcome.FAILED
+    assert backend.find_unfenceable() == dict.fromkeys(("test", name), result.reason)
+
+
 async def test_gone_vms_are_not_reported_and_only_the_newest_answer(
     hosts: list[StandaloneHost], monkeypatch: pytest.MonkeyPatch
 ) -> None:

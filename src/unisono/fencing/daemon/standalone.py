@@ -68,6 +68,7 @@ class StandaloneBackend(LocalBackend):
         """
         self._runs = LastRuns(stored or StoredRuns(), self.mark_running_elsewhere)
         self._exchange: ReportExchange | None = None
+        self._reading = Reading({})
         self._stopped: dict[str, Stopped] = {}
         """What is needed to recreate the transient VMs that this backend has powered off."""
         self._is_stale = asyncio.Event()
@@ -150,10 +151,19 @@ class StandaloneBackend(LocalBackend):
                 reason = "" if self._is_left_to_other_host(record) else doubt
             if reason:
                 found[record.name] = reason
-        for name in self.find_conflicts():
-            if isinstance(find(inventory, name), Result):
-                found[name] = AMBIGUOUS_TEXT
-        return found
+        return found | self._find_ambiguous()
+
+    def _find_ambiguous(self) -> dict[str, str]:
+        """Return the error for each name that a request could not resolve to one VM."""
+        copies = [vm for scan in self._reading.scans.values() for vm in scan.machines]
+        counts = Counter(key for vm in copies for key in {vm.name, vm.identity})
+        shared = {vm.name for vm in copies if max(counts[vm.name], counts[vm.identity]) > 1}
+        conflicts = self.find_conflicts()
+        return {
+            name: AMBIGUOUS_TEXT if name in conflicts else vm.reason
+            for name in sorted(shared)
+            if isinstance(vm := self._reading.locate(name), Result)
+        }
 
     def _is_left_to_other_host(self, record: LastRun) -> bool:
         """Return True if a host that replies will answer for the VM, or name it in its checks."""
@@ -220,7 +230,7 @@ class StandaloneBackend(LocalBackend):
 
     async def _scan_all(self) -> Reading:
         self._runs.begin_scan()
-        reading = await super()._scan_all()
+        reading = self._reading = await super()._scan_all()
         if reading.inventory != self._runs.inventory:
             self._is_stale.set()
         self._runs.finish_scan(reading.inventory, reading.locate_processes())
