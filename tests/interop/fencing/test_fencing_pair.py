@@ -13,6 +13,7 @@ from tests.interop.fencing.fencing_host import OURS, FencingHost
 from tests.interop.fencing.libvirt_host import URI, Libvirtd, processes_of
 from tests.rigs.namespaces.network import Network
 from tests.rigs.processes.programs import wait_until
+from unisono.fencing.commands.command import run as fence
 
 pytestmark = pytest.mark.slow
 CONFIGURATION = """fence_virtd {{ listener = "tcp"; backend = "libvirt"; }}
@@ -101,6 +102,9 @@ def test_dead_vm_is_off_until_it_starts_elsewhere(
     wait_until(lambda: second.virsh("domstate", name) == "shut off", pause=0.1)
     first.daemon.network.partition(1)
     try:
+        assert second.fence(name, "reboot") == [FAILED]
+        instance = str(second.daemon.directory / "instance")
+        assert fence(["retire", first.address, "--yes", "--instance", instance]) == 0
         assert second.fence(name, "reboot", "reboot") == [0, 0]
     finally:
         first.daemon.network.heal()
