@@ -196,3 +196,49 @@ def test_daemon_that_is_restarted_at_once_waits_for_its_predecessor() -> None:
             assert lock.is_held
 
     cluster.run(main())
+
+
+@pytest.mark.parametrize("options", [{}, {"create": ais.QueueAttributes((100,) * 4)}])
+def test_queue_keeps_confirmed_messages_when_its_receiver_dies(
+    cluster: MakeCluster, options: dict[str, Any]
+) -> None:
+    c = cluster(2, ais=True)
+
+    async def busy_receiver(instance: Process) -> None:
+        async with ais.connect(instance) as session, session.queue("orders", **options):
+            await asyncio.Event().wait()
+
+    async def main() -> list[bytes]:
+        receiver = c.spawn(1, busy_receiver)
+        await asyncio.sleep(5)
+        async with ais.connect(c.process(2)) as session:
+            await session.send("orders", b"before")
+            receiver.kill()
+            await asyncio.sleep(120)
+            await session.send("orders", b"after")
+            with pytest.raises(UsageError, match="is_persistent=False"):
+                session.queue("orders", create=ais.QUEUE._replace(retention=1))
+            async with session.queue("orders", **options) as orders:
+                return [(await orders.get(timeout=2)).data for _ in range(2)]
+
+    assert c.run(main()) == [b"before", b"after"]
+
+
+def test_no_section_is_read_while_others_that_expire_with_it_are_removed(
+    cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("unisono.ais.services.state.AIS_DEADLINES_MAX", 2)
+    c = cluster(2, ais=True)
+
+    async def main() -> set[int]:
+        async with ais.connect(c.process(2)) as session, session.checkpoint("table") as table:
+            await asyncio.gather(*(table.set(f"{n}", b"", expires=3) for n in range(40)))
+            await asyncio.sleep(2.9)
+            c.pause(1)
+            c.pause(2)
+            await asyncio.sleep(0.2)
+            c.resume(1)
+            c.resume(2)
+            return {len(await table.keys()) for _ in range(5)}
+
+    assert c.run(main()) == {0}

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from unisono.ais.client.core import LockRefused as LockRefused
     from unisono.ais.client.core import Refusal as Refusal
     from unisono.ais.client.values import QUEUE as QUEUE
+    from unisono.ais.client.values import QueueAttributes as QueueAttributes
     from unisono.ais.client.values import table as table
     from unisono.ais.wire.ckpt import CheckpointAttributes as CheckpointAttributes
     from unisono.ais.wire.ckpt import Part as Part
@@ -51,7 +52,6 @@ if TYPE_CHECKING:
     from unisono.ais.wire.msg import GroupChange as GroupChange
     from unisono.ais.wire.msg import GroupMembers as GroupMembers
     from unisono.ais.wire.msg import GroupPolicy as GroupPolicy
-    from unisono.ais.wire.msg import QueueAttributes as QueueAttributes
     from unisono.ais.wire.msg import Replied as Replied
     from unisono.ais.wire.objects import ALL_RIGHTS as ALL_RIGHTS
     from unisono.ais.wire.objects import EVERYBODY as EVERYBODY
@@ -77,7 +77,7 @@ else:
             "unisono.ais.blocking": (),
             "unisono.ais.client.core": ("LockRefused", "Refusal"),
             "unisono.ais.sa": (),
-            "unisono.ais.client.values": ("QUEUE", "table"),
+            "unisono.ais.client.values": ("QUEUE", "QueueAttributes", "table"),
             "unisono.ais.wire.ckpt": ("CheckpointAttributes", "Part", "Range"),
             "unisono.ais.wire.clm": ("Change", "ClusterNode", "ClusterView"),
             "unisono.ais.wire.evt": ("Event", "Filter", "FilterKind"),
@@ -98,7 +98,6 @@ else:
                 "GroupChange",
                 "GroupMembers",
                 "GroupPolicy",
-                "QueueAttributes",
                 "Replied",
             ),
         },

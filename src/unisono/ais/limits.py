@@ -122,6 +122,8 @@ AIS_PARTS_MAX: Final = 1_024
 """The maximum number of parts in a write, ranges in a read or sections in a query."""
 AIS_BATCH_BYTES_MAX: Final = 256 * KIB
 """The maximum weight of one batch of operations, and of one user's queries per TICK."""
+AIS_DEADLINES_MAX: Final = AIS_BATCH_BYTES_MAX // AIS_COMPARISON_BYTES
+"""How many deadlines pass in one step of an operation. Changing it needs a new format level."""
 AIS_QUERY_OVERHEAD_BYTES: Final = KIB
 """The weight added to each query response to account for its typical processing time."""
 AIS_QUERY_BUDGET_SECONDS: Final = 0.03

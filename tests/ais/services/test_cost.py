@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.ais.services.cluster import ReplicaPair
+from tests.ais.services.cluster import ReplicaPair, restored
 from unisono._base.ids import SECOND
 from unisono._base.limits import MIB
 from unisono.ais.limits import (
@@ -34,7 +34,7 @@ from unisono.ais.wire.ckpt import (
 )
 from unisono.ais.wire.evt import Filter, FilterKind, OpenChannel, Publish, Subscribe
 from unisono.ais.wire.lck import Lock, LockMode, OpenResource
-from unisono.ais.wire.messages import Operation, OperationType, encode_message
+from unisono.ais.wire.messages import Operation, OperationType, encode_message, encode_operation
 from unisono.ais.wire.msg import (
     CreateGroup,
     InsertQueue,
@@ -45,6 +45,7 @@ from unisono.ais.wire.msg import (
 )
 from unisono.ais.wire.objects import SAME_CREDENTIALS, ConnectionId, GetLimits, Kind, SetPolicy
 from unisono.ais.wire.series import encode_run
+from unisono.ais.wire.versions import BOUNDED_EXPIRY_LEVEL
 
 EVERYTHING = (Filter(FilterKind.PASS_ALL),)
 
@@ -244,13 +245,8 @@ def test_closing_a_checkpoint_does_not_visit_all_of_its_handles(
 
 
 @pytest.mark.long
-@pytest.mark.xfail(
-    raises=AssertionError,
-    strict=True,
-    reason="all deadlines that are due pass in one operation; a limit needs a new format level",
-)
 def test_one_operation_expires_a_bounded_number_of_sections() -> None:
-    """A user's quota allows about 450,000, which keep every daemon busy for over a second."""
+    """A user's quota allows about 450,000, which would keep every daemon busy for over a second."""
     cluster, sections = ReplicaPair(), 2 * AIS_BATCH_BYTES_MAX // AIS_COMPARISON_BYTES
     client, due = cluster.connect(), cluster.now + SECOND
     handle = client.open(OpenCheckpoint(b"c", 7, CheckpointAttributes(1, 1, 0, sections, 1, 3)))
@@ -259,3 +255,17 @@ def test_one_operation_expires_a_bounded_number_of_sections() -> None:
     cluster.now = due
     cluster.order(OperationType.TICK)
     assert cluster.states[0].deadline() <= due, "the sections have all expired together"
+
+    cluster.join()
+    earlier = restored(cluster.states[0])
+    earlier.level = BOUNDED_EXPIRY_LEVEL - 1
+    for _ in range(3):
+        client.ask(GetLimits())
+    assert cluster.states[0].deadline() <= due, "a batch of requests would do all the work"
+    cluster.order(OperationType.TICK)
+    cluster.check()
+    assert cluster.states[0].deadline() > due
+
+    request = Operation(OperationType.REQUEST, client.ident, due, body=encode_message(GetLimits()))
+    earlier.apply(encode_operation(request))
+    assert earlier.deadline() > due, "at the earlier level, every operation passes all deadlines"

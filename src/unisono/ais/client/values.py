@@ -1,18 +1,38 @@
 """Default attributes, and conversions from Python values to their wire representation."""
 
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from unisono._base.ids import SECOND
 from unisono._base.limits import KIB, MIB
 from unisono._os.wall_clock import wall_time
 from unisono.ais.wire.ckpt import CheckpointAttributes, CreationFlag
-from unisono.ais.wire.msg import PRIORITIES, QueueAttributes
+from unisono.ais.wire.msg import PRIORITIES
 from unisono.ais.wire.objects import END
 
 Name: TypeAlias = str | bytes
 """An object name or key. Strings are encoded as UTF-8."""
+
+
+# The record in `wire.msg` has other defaults, which decide how a shorter request is executed.
+class QueueAttributes(NamedTuple):
+    """The creation attributes of a message queue.
+
+    Example:
+        >>> attributes = ais.QueueAttributes(sizes=(4096,) * 4)
+        >>> sum(attributes.sizes), attributes.is_persistent
+        (16384, True)
+    """
+
+    sizes: tuple[int, ...]
+    """The capacity of each of the four priority areas, in bytes."""
+    is_persistent: bool = True
+    """Whether the queue exists until it is unlinked. If not, its messages are deleted with it."""
+    retention: int = 0
+    """How long a non-persistent queue is kept after it is closed, in nanoseconds."""
+
+
 QUEUE: Final = QueueAttributes((256 * KIB,) * PRIORITIES)
-"""The default attributes, for a queue of 256 KiB per priority that is deleted when closed."""
+"""The default attributes, for a queue of 256 KiB per priority that exists until it is unlinked."""
 
 
 def table(

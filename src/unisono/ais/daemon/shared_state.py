@@ -446,13 +446,14 @@ class SharedState:
         while self._pending_own_ops:
             batch.append(self._encode_own(*self._pending_own_ops.popitem()))
         # The first operation after a deadline does its work, which no other user must pay for.
-        if self._must_tick or self.state.deadline() <= self._clocks.now():
+        now = self._clocks.now()
+        if self._must_tick or self.state.deadline() <= now:
             self._must_tick = False
             batch.append(self._encode_own(OperationType.TICK))
         # Until then, clients could read sections that have expired during an outage.
         if not self.state.daemons.has_majority_announced:
             self._awaits_announcements = True
-        else:
+        elif not self.state.has_backlog(now):  # or they could read those that expire together
             for account, operation in self._queue.take(
                 AIS_BATCH_BYTES_MAX, self._weigh, self._held, self.requests.split_if_costly
             ):

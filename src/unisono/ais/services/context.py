@@ -407,6 +407,15 @@ class Deadlines:
         """Return True if a deadline may be due. It is cheap enough to call per operation."""
         return bool(self._heap) and self._heap[0][0] <= now
 
+    def are_more_due(self, now: int, count: int) -> bool:
+        """Return True if more than `count` deadlines may be due, without visiting all of them."""
+        heap, positions = self._heap, [0]
+        while positions and count >= 0:
+            if (position := positions.pop()) < len(heap) and heap[position][0] <= now:
+                count -= 1
+                positions += 2 * position + 1, 2 * position + 2
+        return count < 0
+
     def take_due(self, now: int) -> Key | None:
         """Remove and return the earliest key that is due, or None."""
         if self.next() > now:

@@ -19,6 +19,7 @@ from unisono._base.ids import SECOND
 from unisono._base.levels import Levels
 from unisono._base.limits import AIS_GROUPS_MAX
 from unisono.ais.limits import (
+    AIS_DEADLINES_MAX,
     AIS_FAULTS_MAX,
     AIS_LEASE_SECONDS_MAX,
     AIS_LOST_CONNECTION_TTL_NS,
@@ -102,7 +103,7 @@ from unisono.ais.wire.objects import (
 )
 from unisono.ais.wire.records import decode, encode
 from unisono.ais.wire.series import Series, decode_run
-from unisono.ais.wire.versions import LEVELS, NO_LEVEL, check_level
+from unisono.ais.wire.versions import BOUNDED_EXPIRY_LEVEL, LEVELS, NO_LEVEL, check_level
 
 COLLECTIONS: Final = (Checkpoints, Channels, Queues, Groups, Resources)
 FAULT: Final = b"internal service error; see the daemon's log"
@@ -261,8 +262,15 @@ class State:
                     f"node {writer} sent an operation for a client of node "
                     f"{decoded.connection.node}"
                 )
+            if not 0 <= decoded.time < _TIME_MAX:
+                raise WireError(
+                    f"invalid operation time {decoded.time}: expected 0 to {_TIME_MAX - 1}"
+                )
+            # Only a TICK works off a backlog, or a batch of renewals would do all of it at once.
+            may_work = decoded.input == OperationType.TICK or self.deadline() > self.context.now
+            left = self._advance(decoded.time, AIS_DEADLINES_MAX if may_work else 0)
             self._apply(decoded)
-            self._advance(self.context.now)  # expire deadlines just set in the past
+            self._advance(self.context.now, max(left, 1))  # deadlines just set in the past
         except WireError as reason:
             self.rejected += 1  # all replicas reject it alike
             if writer:
@@ -273,11 +281,6 @@ class State:
             self.faults.append(format_exc())
 
     def _apply(self, operation: Operation) -> None:
-        if not 0 <= operation.time < _TIME_MAX:
-            raise WireError(
-                f"invalid operation time {operation.time}: expected 0 to {_TIME_MAX - 1}"
-            )
-        self._advance(operation.time)
         origin = operation.connection
         match operation.input:
             case OperationType.REQUEST | OperationType.REQUESTS:
@@ -418,12 +421,17 @@ class State:
                     for obj in tuple(collection.objects.values()):
                         collection.close_denied_handles(obj)
 
-    def _advance(self, time: int) -> None:
-        """Advance the cluster time, which never decreases, and process the deadlines now due."""
+    def _advance(self, time: int, count: int) -> int:
+        """Advance the cluster time, which never decreases, and process the deadlines now due.
+
+        Process at most `count` of them, the earliest first, and return what is left of `count`.
+        """
         context = self.context
         time, has_expired = max(time, context.now), False
         while context.deadlines.is_due(time) and (due := context.deadlines.next()) <= time:
-            context.now = max(context.now, due)
+            if count <= 0 and not NO_LEVEL < self.level < BOUNDED_EXPIRY_LEVEL:
+                break
+            context.now, count = max(context.now, due), count - 1
             key, has_expired = context.deadlines.take_due(due), True
             assert key is not None
             kind, ident, deadline_type, name = key
@@ -438,6 +446,7 @@ class State:
             cast("Checkpoints", self.collections[Kind.CHECKPOINT]).notify_expired()
         context.now = time
         self._expire_lost_connections()
+        return count
 
     def _end_grace_period(self, name: bytes) -> None:
         for ident in self.context.absent_holders.expire(name):
@@ -720,6 +729,10 @@ class State:
     def deadline(self) -> int:
         """Return the cluster time of the next deadline, or `END` if there is none."""
         return self.context.deadlines.next()
+
+    def has_backlog(self, time: int) -> bool:
+        """Return True if one TICK at `time` might leave some of the deadlines that are due."""
+        return self.context.deadlines.are_more_due(time, AIS_DEADLINES_MAX)
 
     def drain(self) -> list[Output]:
         """Return and clear the pending outputs, in order."""

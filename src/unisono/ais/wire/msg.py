@@ -59,15 +59,7 @@ class GroupChange(IntEnum):
 
 
 class QueueAttributes(NamedTuple):
-    """The creation attributes of a message queue.
-
-    Only the retention time can be changed after the queue has been created.
-
-    Example:
-        >>> attributes = ais.QueueAttributes(sizes=(4096,) * 4, is_persistent=True)
-        >>> sum(attributes.sizes)
-        16384
-    """
+    """The creation attributes of a message queue. Only the retention time can be changed later."""
 
     sizes: _PerPriority
     """The capacity of each of the four priority areas, in bytes."""

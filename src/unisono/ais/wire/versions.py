@@ -23,8 +23,10 @@ CLIENT_LEVELS: Final = Levels(5, 5)
 GROUP_PROTOCOL: Final = 3
 NO_LEVEL: Final = 0
 """The format level of a state that is still empty. Every release supports it."""
-LEVELS: Final = Levels(5, 5)
+LEVELS: Final = Levels(5, 6)
 """The format levels that this release supports."""
+BOUNDED_EXPIRY_LEVEL: Final = 6
+"""The level from which deadlines that are due together pass over several operations."""
 _VERSIONS: Final = Struct("<III")
 
 

@@ -8,14 +8,15 @@ from collections.abc import Sequence
 from types import TracebackType
 from typing import Self
 
-from unisono._base.errors import ClusterError
+from unisono._base.errors import ClusterError, UsageError
 from unisono.ais.client.handle_table import CLUSTER
 from unisono.ais.client.sync.checkpoints import Checkpoint
 from unisono.ais.client.sync.events import Channel
 from unisono.ais.client.sync.link import TIMEOUT_SECONDS, Link, Notices
 from unisono.ais.client.sync.locks import Lock, Resource
 from unisono.ais.client.sync.queues import Group, Queue
-from unisono.ais.client.values import QUEUE, Name, encoded, nanoseconds, table
+from unisono.ais.client.values import QUEUE, Name, QueueAttributes, encoded, nanoseconds, table
+from unisono.ais.wire import msg
 from unisono.ais.wire.ckpt import CheckpointAttributes, CheckpointFlag, OpenCheckpoint
 from unisono.ais.wire.clm import (
     LOCAL_NODE,
@@ -32,7 +33,6 @@ from unisono.ais.wire.msg import (
     NO_REPLY,
     PRIORITIES,
     OpenQueue,
-    QueueAttributes,
     QueueFlag,
     Replied,
     Send,
@@ -225,15 +225,22 @@ class Session:
         Args:
             name: The queue's name.
             create: The attributes with which to create the queue if it is missing. If None, it must
-                already exist.
+                already exist. By default, it keeps its messages until it is unlinked, also while
+                no session has it open.
             policy: Who may use the queue. An existing one must have exactly this policy.
             expect: The owners to accept. See `Session` for the defaults of both arguments.
 
         Returns:
             The unopened queue.
+
+        Raises:
+            UsageError: If a persistent queue is given a retention time.
         """
+        attributes = msg.QueueAttributes(*create) if create else None
+        if attributes and attributes.is_persistent and attributes.retention:
+            raise UsageError("a retention time needs is_persistent=False")
         flags = QueueFlag.RECEIVE_CALLBACK | (QueueFlag.CREATE if create else 0)
-        request = OpenQueue(encoded(name), flags, create, tuple(policy), tuple(expect))
+        request = OpenQueue(encoded(name), flags, attributes, tuple(policy), tuple(expect))
         return Queue(self._link, request)
 
     def group(self, name: Name, *, expect: Sequence[Entry] = ()) -> Group:
