@@ -113,6 +113,21 @@ def test_empty_configuration_has_defaults() -> None:
         ),
         ("node {\n trust: half\n}", "x:2: node.trust: found half; allowed: full, squash, deny"),
         ("node {\n}\nnode {\n}", "x:3: node.nodeid: duplicate section for node 0"),
+        *(
+            (f"namespace {{\n prefix: {prefix}\n}}", "x:2: namespace.prefix: found ")
+            for prefix in ("a/ # b", "a/#b", '"a/"', "a/;", "a/*", "a/, b/", "a/\xa0", "\udce9/")
+        ),
+        (
+            "namespace {\n prefix: a\n prefix: b\n}",
+            "x:3: namespace.prefix: found b, but an",
+        ),
+        ("node {\n trust: deny\n trust: full\n}", "x:3: node.trust: found full, but an earlier"),
+        ("ais {\n state_dir: /a # b\n}", "x:2: ais.state_dir: found /a # b; a comment must"),
+        (
+            "ais {\n admit: not uid=1 uid=2\n}",
+            "x:2: ais.admit: found not uid=1 uid=2: uid is",
+        ),
+        ("namespace {\n prefix: a\n create: not user=a,b\n}", "x:3: namespace.create: found not"),
         ("ais {", "x:1: ais: section is never closed"),
     ],
 )

@@ -205,7 +205,7 @@ SAME_VERDICT |= {
         ("short key", "secauth: on\nkey: abc", LOCAL_NODE),
         ("cipher of ust", f"crypto_cipher: chacha20\ncrypto_hash: sha256{KNET_KEY}", LOCAL_NODE),
         ("unused short key", "key: abc", LOCAL_NODE),
-        ("secauth yes", "secauth: yes", LOCAL_NODE),
+        ("secauth no", "secauth: no", LOCAL_NODE),
         ("short ping timeout", link("knet_ping_timeout: 500"), LOCAL_NODE),
         ("ttl", link("ttl: 2"), LOCAL_NODE),
         ("broadcast", link("broadcast: yes"), LOCAL_NODE),
@@ -218,6 +218,7 @@ SAME_VERDICT |= {
 }
 
 STRICTER = {
+    "secauth yes": build_config("secauth: yes", transport="knet"),
     "compression that we cannot read": build_config(
         "knet_compression_model: lzo2", transport="knet"
     ),

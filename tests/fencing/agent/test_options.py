@@ -77,6 +77,7 @@ def test_valid_arguments_are_parsed(arguments: tuple[str, ...], key: str, value:
         (("-n", "n" * 64), "longer than 63 bytes"),
         (("-n", "a", "-H", "b"), "Domain/UUID may not be specified more than once"),
         (("--hosts", "10.0.0.1,"), "'' is not a numeric IP address"),
+        (("-o", "status", "-o", "off"), "Conflicting actions"),
         (("-S1",), "Invalid vsock: '1'"),
     ],
 )
@@ -106,6 +107,43 @@ def test_stdin_is_parsed_like_fence_virt() -> None:
 def test_ambiguous_or_invalid_stdin_is_rejected(text: str) -> None:
     with pytest.raises(OptionError):
         parse_stdin(text)
+
+
+@in_one_test(
+    "line",
+    [
+        "acton=status",
+        "operation=staus",
+        "action:status",
+        '"action=status"',
+        "status",
+        "-o status",
+        "\ufeffaction=status",
+        "\xa0action=status",
+        "nodename=a action=status",
+        "timeout=5 action=status",
+        "# comment\raction=status",
+        "action=status\noption=reboot",
+        "#" * 65_536 + "\naction=status",
+    ],
+)
+def test_unreadable_action_is_not_a_reboot(line: str) -> None:
+    with pytest.raises(OptionError):
+        parse_stdin(f"port=vm\n{line}\n")
+
+
+@in_one_test(
+    ("text", "action"),
+    [
+        ("\ufeffaction=status\r\nport=vm\r\n", fv.STATUS),
+        ("port=vm # action=status\n # action=on\nlogin=root\nnodename=a", fv.REBOOT),
+        ("acton=status\naction=off", fv.OFF),
+        ("option=reboot\naction=monitor", fv.DEVSTATUS),
+        ("option=reboot\naction=off", fv.OFF),
+    ],
+)
+def test_clear_action_is_used(text: str, action: int) -> None:
+    assert parse_stdin(text)[0].action == action
 
 
 @given(st.binary())

@@ -196,12 +196,61 @@ def test_unknown_names_produce_warnings() -> None:
 
 def test_unknown_key_or_group_section_grants_nothing() -> None:
     text = 'keys { secret = "a" { key_file = "x"; } } groups { team { ip = "5"; uuid = "web"; } }'
-    settings, warnings = load(MINIMAL + text, "f")
+    settings, warnings = load(MINIMAL + text + 'listeners { tcp { key_file = "y"; } }', "f")
     assert (settings.keys, settings.groups) == ((), ())
     assert warnings == [
         "f:1: keys.secret: unknown section is ignored",
         "f:1: groups.team: unknown section is ignored",
     ]
+
+
+GROUP = 'group { ip = "192.0.2.1"; uuid = "web"; }'
+MULTICAST = MINIMAL.replace('"tcp"', '"multicast"') + "listeners { multicast { KEY } }"
+
+
+@in_one_test(
+    ("text", "risk"),
+    [
+        (MINIMAL + f"gruops {{ {GROUP} }}", "could fence any VM"),
+        (MINIMAL + f"\ufeffgroups {{ {GROUP} }}", "could fence any VM"),
+        (MINIMAL + GROUP, "could fence any VM"),
+        (MINIMAL + f"keys {{ groups {{ {GROUP} }} }}", "could fence any VM"),
+        (MINIMAL + f"groups {{ {GROUP} }} groups {{ }}", "could fence any VM"),
+        (MINIMAL + 'groups { ip = "192.0.2.1"; uuid = "web"; }', "could fence any VM"),
+        (MINIMAL + 'clsuter { hosts = "2"; }', "without asking the others"),
+        (MINIMAL + "keys { cluster { } }", "without asking the others"),
+        (MINIMAL + 'listeners { tcp { keyfile = "/db.key"; } }', "fence_xvm.key could fence"),
+        (MINIMAL + 'listener { tcp { key_file = "/db.key"; } }', "fence_xvm.key could fence"),
+        (MINIMAL + 'listeners { tcp { key_file = "/db.key"; } tcp { } }', "fence_xvm.key could"),
+        (MINIMAL + 'listeners { tcp { key_file = "/k"; } } listeners { }', "fence_xvm.key could"),
+        (MULTICAST.replace("KEY", 'interfaces = "virbr0";'), "on all interfaces"),
+        (MULTICAST.replace("KEY", 'callback_network = "192.0.2.0/24";'), "any of its networks"),
+        (MULTICAST.replace("KEY", 'callback_port = "1229";'), "any port"),
+        (MINIMAL.replace('"tcp"', '"serial"') + 'listeners { serial { paht = "/s"; } }', "socket"),
+        (MINIMAL.replace("{", '{ single_host = "no"; single_host = "yes";', 1), "another value"),
+    ],
+)
+def test_ignored_restriction_is_an_error(text: str, risk: str) -> None:
+    assert risk in errors_of(text)[0]
+
+
+@in_one_test(
+    "text",
+    [
+        "groups { }",
+        f"gruops {{ {GROUP} }} groups {{ {GROUP} }}",
+        'listeners { multicast { key_file = "/db.key"; interface = "virbr0"; } }',
+        'listeners { tcp { keyfile = "/etc/cluster/fence_xvm.key"; } }',
+    ],
+)
+def test_ignored_part_that_changes_nothing_is_accepted(text: str) -> None:
+    assert load(MINIMAL + text, "f").settings.listeners
+
+
+def test_byte_order_mark_hides_no_section() -> None:
+    text = f"groups {{ {GROUP} }} {MINIMAL}"
+    assert load(f"\ufeff{text}", "f") == load(text, "f")
+    assert "UTF-8" in errors_of(text.encode("utf-16").decode(errors="surrogateescape"))[0]
 
 
 def test_too_many_keys_are_rejected(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -54,6 +54,7 @@ def test_keywords_override_the_url_in_the_environment(monkeypatch: pytest.Monkey
         ("tls://a:1", {}, "requires credentials"),
         ("tls://a:1/x/y", {}, "without a slash"),
         ("unix:a?reconnect=1", {}, "only to a `daemon:`"),
+        ("unix:a?reads=linearizable&reads=leased", {}, "two values"),
         ("daemon:?reconnect=maybe", {}, "true or false"),
         ("daemon:", {"data_dir": "d"}, "unknown option 'data_dir'"),
         ("daemon:", {"timeout": -1}, "timeout"),

@@ -53,6 +53,8 @@ def test_command_line_overrides_the_environment() -> None:
         "UNISONO_MEMBER_SERVE": "unix:old",
         "UNISONO_MEMBER_JSON": "true",
         "UNISONO_MEMBER_DAEMON": "no",
+        "UNISONO_MEMBER_SERVICE_HOST": "192.0.2.1",  # from Kubernetes
+        "UNISONO_MEMBER_PORT": "tcp://192.0.2.1:7001",
     }
     options = parse(["--serve", "unix:new"], environment)
     assert (options.name, options.peers) == ("shop", ["a:1", "b:1", "c:1"])
@@ -67,6 +69,13 @@ def test_command_line_overrides_the_environment() -> None:
         ("--daemon --insecure --allow-user root", {}),
         ("--daemon --insecure --key-file key", {}),
         ("--insecure", {}),
+        ("", {"UNISONO_MEMBER_PEER": "a:1,b:1"}),
+        ("", {"UNISONO_PEERS": "a:1,b:1"}),
+        ("", {"UNISONO_MEMBER_DATADIR": "/data"}),
+        ("", {"\ufeffUNISONO_MEMBER_DAEMON": "true"}),
+        ("", {"UNISONO_MEMBER_DATA_DIR": '"/data"'}),
+        ("", {"UNISONO_MEMBER_DATA_DIR": "/data # a comment"}),
+        ("", {"UNISONO_MEMBER_NAMESPACE": "shop\r"}),
         ("--instance here", {}),
         ("--peers a:1 b:1 --data-dir d", {}),
         ("--peers a:1 b:1", {"UNISONO_KEY": KEY}),

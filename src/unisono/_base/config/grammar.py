@@ -9,6 +9,7 @@ The parser knows no section or key names, with one exception: a malformed line t
 never quoted in an error, because it may contain the cluster key.
 """
 
+from codecs import BOM_UTF8
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple, NoReturn
 
@@ -30,6 +31,7 @@ NAME_BYTES: Final = frozenset(
     b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._/:-"
 )
 _PRINTABLE_LENGTH_MAX: Final = 60
+_SIMILARITY_MIN: Final = 0.8
 
 
 class Location(NamedTuple):
@@ -92,7 +94,7 @@ def parse(text: str | bytes, file: str) -> ParsedFile:
     if len(data) > CONFIG_BYTES_MAX:
         parser.add_error(1, f"file is too large: {len(data)} bytes (maximum {CONFIG_BYTES_MAX})")
         return parser.parsed
-    lines = data.split(b"\n")
+    lines = data.removeprefix(BOM_UTF8).split(b"\n")
     if not lines[-1]:
         lines.pop()
     for number, line in enumerate(lines, 1):
@@ -127,7 +129,7 @@ class _Parser:
             )
             return
         if b"\0" in line:
-            self.add_error(number, "line contains a NUL byte")
+            self.add_error(number, "line contains a NUL byte; expected UTF-8")
             return
         line = line.removesuffix(b"\r").rstrip(_BLANK)
         stripped = line.lstrip(_BLANK)
@@ -348,6 +350,14 @@ def printable(text: str) -> str:
         else truncated
     )
     return escaped if escaped and escaped == escaped.strip() else f'"{escaped}"'
+
+
+def resembles(name: str, known: str) -> bool:
+    """Return True if `name` is `known`, or may be a misspelling of it."""
+    from difflib import get_close_matches  # imported lazily: valid files never need it
+
+    cutoff = min(_SIMILARITY_MIN, 1 - 1 / len(known))  # one wrong letter always counts
+    return bool(get_close_matches(name.lower(), [known], cutoff=cutoff))
 
 
 def join_truncated(texts: Sequence[str], limit: int) -> str:

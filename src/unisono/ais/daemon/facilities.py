@@ -124,9 +124,9 @@ def find_insecurity(instance: str | None, status: dict[str, Any] | None) -> str:
             return f"transport {kind} is unauthenticated"
         if crypto_hash := keys.text("totem.crypto_hash"):  # it overrides secauth
             return "totem.crypto_hash is none" if crypto_hash == "none" else ""
-        if keys.text("totem.secauth") in ("on", "yes"):
+        if keys.text("totem.secauth") == "on":  # Corosync ignores any other value
             return ""
-    return "neither totem.crypto_hash nor totem.secauth is set"
+    return "neither totem.crypto_hash nor `totem.secauth: on` is set"
 
 
 class Facilities(NamedTuple):

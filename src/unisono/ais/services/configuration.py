@@ -4,6 +4,7 @@
 and choices; the man page and the reference page are generated from it.
 """
 
+import re
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
@@ -53,6 +54,9 @@ LOGGING: Final = "logging"
 _ROOT: Final = Entry(0, uid=0)
 """Follows the `admit` entries, so that admitting an application does not lock the operator out."""
 _REPEATABLE: Final = frozenset(("admit", "create", "policy"))
+_COMMENT: Final = re.compile(r"(^|\s)#")
+_NOT_IN_PREFIX: Final = re.compile(r"""[ #;*"']""")
+"""Signs of a comment, a list, a pattern or quotes, with which a prefix would protect no name."""
 
 
 class DaemonSettings(NamedTuple):
@@ -159,6 +163,9 @@ class _Reader:
         if not 0 < len(prefix) <= AIS_NAME_BYTES_MAX:
             reason = f"found {len(prefix)} bytes; allowed: 1..{AIS_NAME_BYTES_MAX}"
             self._report.error(section.location, "namespace.prefix", reason)
+        if _NOT_IN_PREFIX.search(found := block.text("prefix")) or not found.isprintable():
+            allowed = "one prefix in UTF-8, without spaces, quotes or any of # ; *"
+            block.error("prefix", f"found {printable(found)}; allowed: {allowed}")
         if prefix in self._namespaces:
             self._report.error(
                 section.location,
@@ -223,6 +230,10 @@ def _fill(block: Block, section: Section) -> Block:
         key, location = entry.key, entry.location
         if (row := block.rows.get(key)) is None:
             reason = f"unknown key{suggest_name(key, block.rows)}"
+        elif _COMMENT.search(entry.value):
+            reason = f"found {printable(entry.value)}; a comment must be on a line of its own"
+        elif key not in _REPEATABLE and block.given.get(key) not in (None, row.parse(entry.value)):
+            reason = f"found {printable(entry.value)}, but an earlier line has another value"
         else:
             reason = block.add(row, key, entry.value, location, may_repeat=key in _REPEATABLE)
         if reason:
@@ -374,7 +385,7 @@ SECTIONS: Final[dict[str, SectionSchema]] = {
             "Cluster-wide. Rules for object names with a given prefix; the longest matching "
             "prefix applies. Names under `user/UID/` are reserved for that user, and names "
             "under `system/` for root.",
-            text("prefix", "The name prefix. Required."),
+            text("prefix", "The name prefix, without spaces, quotes or any of # ; *. Required."),
             text(
                 "create",
                 "Clients that may create objects in the namespace. May be repeated; the first "

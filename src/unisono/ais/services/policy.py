@@ -42,6 +42,8 @@ CONDITIONS: Final = (
 )
 _NUMBERS: Final = ("uid", "gid", "realm", "node")
 _TEXTS: Final = ("user", "group", "label")
+_STRAY_MARKS: Final = {False: "\"';#,", True: "\"';#"}
+"""What no name contains, by whether it is a label, which may list its categories with commas."""
 _FLAGS: Final = {"owner": "is_owner", "same": "is_same", "everybody": "everybody"}
 _EMPTY_ENTRY: Final = Entry(0)
 _DEFAULT_NAMESPACE: Final = Namespace(b"", (Entry(0, everybody=True),))
@@ -346,6 +348,11 @@ def read_conditions(text: str, accounts: Accounts) -> Entry:
     fields: dict[str, Any] = {}
     for word in words[denies:]:
         name, equals, value = word.partition("=")
+        # A condition that is dropped or matches no name would make a `not` deny too little.
+        if _FLAGS.get(name, name) in fields:
+            raise ValueError(f"{name} is given twice; write one entry for each")
+        if name in _TEXTS and any(each in value for each in _STRAY_MARKS[name == "label"]):
+            raise ValueError(f"invalid condition {word}; write one name, without quotes")
         if not equals and name in _FLAGS:
             fields[_FLAGS[name]] = True
         elif name in _NUMBERS and value:

@@ -27,6 +27,7 @@ from unisono.engine.config.key_map import (
 )
 from unisono.engine.config.links import choose_transport
 from unisono.engine.config.logs import logging_settings
+from unisono.engine.config.lost_protections import reject_lost_protections
 from unisono.engine.config.network import check_transport, linked_settings, transport_settings
 from unisono.engine.config.nodes import NodeList, read_nodes
 from unisono.engine.config.settings import (
@@ -116,6 +117,8 @@ def load(
     )
     settings = _build_settings(keys, state_dir.path, key_file.path, resolver, local)
     warn_about_ignored_keys(keys)
+    if settings is not None and not report.errors:
+        reject_lost_protections(parsed, keys, settings)
     if settings is None or report.errors:
         report.raise_errors()
     has_key_file = _reads_key_file(settings.transport)

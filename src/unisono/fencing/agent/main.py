@@ -12,6 +12,7 @@ import sys
 
 from unisono.fencing.agent.options import (
     ALL_KEYS,
+    INPUT_BYTES_MAX,
     VIRT_KEYS,
     XVM_KEYS,
     OptionError,
@@ -55,7 +56,6 @@ KEYS: Final = {"fence_xvm": XVM_KEYS, "fence_virt": VIRT_KEYS}
 """Options accepted under each traditional program name. Any other name accepts all options."""
 EXIT_FAILED: Final = 1
 EXIT_INTERRUPTED: Final = 130
-_INPUT_BYTES: Final = 65_536
 
 
 def run() -> None:
@@ -107,7 +107,7 @@ def _read(options: Options, keys: Sequence[str], arguments: Sequence[str]) -> st
     if arguments:
         return read_arguments(options, keys, arguments)
     data = b""
-    while len(data) < _INPUT_BYTES and (chunk := os.read(0, _INPUT_BYTES)):
+    while len(data) <= INPUT_BYTES_MAX and (chunk := os.read(0, INPUT_BYTES_MAX)):
         data += chunk
     for line in read_input(options, keys, data):
         sys.stderr.write(f"{line}\n")

@@ -110,7 +110,11 @@ class Options:
             raise OptionError(f"Invalid {key}: the value contains a NUL character")
         if key == "plug" and key in self.explicit:
             raise OptionError("Domain/UUID may not be specified more than once")
-        setattr(self, key, _PARSERS[key](key, text))
+        value = _PARSERS[key](key, text)
+        is_harmless = key == "action" and key in self.explicit and self.action not in (OFF, REBOOT)
+        if is_harmless and value in (OFF, REBOOT):
+            raise OptionError(f"Conflicting actions: '{text}' follows another one")
+        setattr(self, key, value)
         self.explicit.append(key)
 
     @property
@@ -160,17 +164,32 @@ def read_arguments(options: Options, keys: Sequence[str], arguments: Sequence[st
 def read_input(options: Options, keys: Sequence[str], data: bytes) -> list[str]:
     """Parse `key=value` lines into `options` and return warnings about ignored input.
 
-    As in fence_virt, a value ends at the first space. An invalid value raises OptionError.
+    As in fence_virt, a value ends at the first space.
+
+    Raises:
+        OptionError: If a value is invalid, or if the VM would be rebooted by default although
+            some of the ignored text may have been the action.
     """
-    ignored = []
-    for line in data[:INPUT_BYTES_MAX].decode("utf-8", "surrogateescape").split("\n"):
+    if len(data) > INPUT_BYTES_MAX:
+        raise OptionError(f"The input is longer than {INPUT_BYTES_MAX} bytes")
+    if data.startswith((b"\xff\xfe", b"\xfe\xff")):
+        raise OptionError("The input is in UTF-16: expected UTF-8")
+    ignored, skipped = [], []
+    for line in data.decode("utf-8", "surrogateescape").removeprefix("\ufeff").split("\n"):
         first, _, rest = line.replace("\t", " ").replace("\r", " ").strip(" ").partition(" ")
         key, _, value = first.partition("=")
         key = key.lower()
-        if not key or line.startswith("#") or key in IGNORED:
+        if first.startswith("#"):
+            skipped.append(line.partition("\r")[2])  # an editor shows it as the next line
+            continue
+        skipped.append(rest.partition("#")[0])
+        if key in IGNORED:
             continue
         if key not in keys and key not in ALIASES:
-            ignored.append(f"Parse error: Ignoring unknown option '{key}'")
+            if key not in ALL_KEYS:
+                skipped.append(first)
+            if key:
+                ignored.append(f"Parse error: Ignoring unknown option '{key}'")
             continue
         if rest and not rest.lstrip().startswith("#"):
             if ALIASES.get(key, key) == "plug":  # truncating could select another VM
@@ -179,7 +198,21 @@ def read_input(options: Options, keys: Sequence[str], data: bytes) -> list[str]:
                 )
             ignored.append(f"Ignoring text after '{first}'")
         options.set(key, value)
+    if "action" not in options.explicit:
+        for text in filter(_may_be_action, skipped):
+            raise OptionError(f"Cannot tell the action from {text!r}: write action=NAME")
     return ignored
+
+
+def _may_be_action(text: str) -> bool:
+    """Return True if a word of `text` is an action, or resembles one or its key."""
+    words = "".join(each if each.isalpha() else " " for each in text.lower()).split()
+    if not words:
+        return False
+    from difflib import get_close_matches  # an ordinary request does not wait for this import
+
+    names = "action", "option", *ACTIONS
+    return any(get_close_matches(word, names, cutoff=0.82) for word in words)
 
 
 # -- Value parsers: (key, text) -> value, or OptionError -------------------------------------------

@@ -6,7 +6,7 @@ not merged. The syntax corresponds to config.y and config.l in fence-agents' age
 
 `load` parses the text into a tree of `Node`s, and then reads the sections and keys that `schema`
 defines. Every file that fence_virtd accepts is accepted, except that disabling authentication
-requires `insecure = "yes"`.
+requires `insecure = "yes"`, and that no ignored part may have been a restriction.
 """
 
 import ipaddress
@@ -30,6 +30,7 @@ from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.limits import CONFIG_BYTES_MAX
 from unisono.engine.config.key_map import read_key_map, suggest_name
 from unisono.engine.config.logs import logging_settings
+from unisono.fencing.core.lost_restrictions import reject_contradictions, reject_lost_restrictions
 from unisono.fencing.core.schema import (
     BACKENDS,
     DEFAULT_KEY_FILE,
@@ -84,7 +85,10 @@ def load(
     """
     root = parse_syntax(text, file)
     report = Diagnostics(file)
-    settings = _Reader(root, report, resolve, name).read()
+    reader = _Reader(root, report, resolve, name)
+    settings = reader.read()
+    if not report.errors:
+        reject_lost_restrictions(reader.list_ignored(root, ""), settings, report)
     if report.errors:
         report.raise_errors()
     return Loaded(settings, report.warnings)
@@ -128,7 +132,9 @@ def parse_syntax(text: str, file: str) -> Node:
         raise ConfigErrors(
             [f"{file}: file is too large: {len(text)} characters (maximum {CONFIG_BYTES_MAX})"]
         )
-    return _Parser(text, file).read()
+    if "\0" in text:
+        raise ConfigErrors([f"{file}: found a NUL byte; expected UTF-8"])
+    return _Parser(text.removeprefix("\ufeff"), file).read()
 
 
 class _Parser:
@@ -227,7 +233,10 @@ class _Reader:
         self._root = root
         self._resolve = resolve
         self._report = report
+        self._in_force: dict[tuple[str, str], list[Node | None]] = {}
+        """The sections that have been read, by path and label."""
         self._daemon = self._block("fence_virtd", root.last("fence_virtd"))
+        reject_contradictions(self._daemon)
         self._is_insecure = self._daemon.text("insecure") == "yes"
         self._has_cpg = False
         self._warn_about_ignored(root, "")
@@ -261,6 +270,7 @@ class _Reader:
 
     def _block(self, path: str, node: Node | None) -> Block:
         report = self._report
+        self._in_force.setdefault((path, node.label if node else ""), []).append(node)
         if node is None:
             return Block(path, SECTIONS[path].keys, report)
         block = Block(path, SECTIONS[path].keys, report, node.location, node.label)
@@ -279,6 +289,23 @@ class _Reader:
                 else:
                     report.error(location, subject, why)
         return block
+
+    def list_ignored(self, node: Node, path: str) -> Iterator[tuple[str, Location]]:
+        """Yield the names of the keys and sections that `read` has passed over by mistake."""
+        sections = self._in_force.get((path, node.label), [])
+        is_selectable = path in SECTIONS and path.startswith(("listeners.", "backends."))
+        if path == "logging" or (is_selectable and not sections):
+            return
+        is_read = any(each is node for each in sections)
+        if path and path not in SECTIONS:
+            yield node.name, node.location
+        for value in node.values:
+            if not (is_read and find_row(path, value.name)):
+                # The default key file is the same whether or not it is named.
+                if value.text != DEFAULT_KEY_FILE:
+                    yield value.name, value.location
+        for child in node.nodes:
+            yield from self.list_ignored(child, f"{path}.{child.name}" if path else child.name)
 
     def _warn_about_ignored(self, node: Node, path: str) -> None:
         """Warn about unknown sections and about sections shadowed by a later one."""

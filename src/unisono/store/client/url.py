@@ -235,7 +235,11 @@ def _parse(url: object, find_default: Callable[[], Url]) -> Url:
     else:
         parsed = _parse_location(url, location)
     pairs = [each.partition("=") for each in query.split("&") if each]
-    return _apply_options(parsed, {name: _parse_option(name, text) for name, _, text in pairs})
+    options: dict[str, object] = {}
+    for name, _, text in pairs:
+        if options.setdefault(name, value := _parse_option(name, text)) != value:
+            raise UsageError(f"invalid URL: the option {name!r} has two values")
+    return _apply_options(parsed, options)
 
 
 def _find_local() -> Url:

@@ -5,10 +5,13 @@ import gc
 import math
 import os
 import pwd
+import re
 from collections.abc import Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final
 
+from unisono._base.config.grammar import resembles
 from unisono._base.errors import UnisonoError
 from unisono._base.limits import NODES_MAX
 from unisono._os.command import (
@@ -29,6 +32,11 @@ SECONDS_MAX: Final = 86_400.0
 DEFAULTS: Final = {"name": "default", "namespace": DEFAULT_NAMESPACE, "timeout": math.inf}
 """Applied last, so that an option that is None can be taken from the environment."""
 _RING_OPTIONS: Final = ("name", "listen", "advertise", "peers", "failover_timeout")
+_PLACING_OPTIONS: Final = ("peers", "listen", "size", "daemon", "namespace", "data_dir", "key_file")
+"""Without one of these, a member may start a store of its own, or join another one."""
+_LIKE_VARIABLE: Final = re.compile("UNISONO_(?:MEMBERS?_)?(.*)", re.IGNORECASE)
+_STRAY_TEXT: Final = re.compile(r"""^["']|(^|\s)#|\r""")
+"""Quotes, comments and line endings, which systemd or Docker leave in a file's values."""
 _BOOLEANS: Final = {"1": True, "true": True, "yes": True, "0": False, "false": False, "no": False}
 DESCRIPTION: Final = (
     "Run a member that stores replicated objects and locks, and serves them to clients. Without "
@@ -192,6 +200,7 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> argparse.
     # So this must not depend on whether a daemon is running at the moment, either.
     if is_automatic and not (options.peers or options.listen):
         options.daemon = True
+    _refuse_misspelt_variables(command_parser, options, environment)
     has_key = options.key_file or environment.get("UNISONO_KEY")
     if options.daemon:
         for name in _RING_OPTIONS:
@@ -225,6 +234,19 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> argparse.
     return options
 
 
+def _refuse_misspelt_variables(
+    command_parser: CommandParser, options: argparse.Namespace, environment: Mapping[str, str]
+) -> None:
+    """Other unknown names pass, since Kubernetes sets some for a Service called unisono-member."""
+    known = {VARIABLE_PREFIX + each.dest.upper() for each in command_parser._actions}
+    unset = [name for name in _PLACING_OPTIONS if not getattr(options, name)]
+    for variable, text in environment.items():
+        if text and variable not in known and (match := _LIKE_VARIABLE.search(variable)):
+            for name in filter(partial(resembles, match[1]), unset):
+                meant = VARIABLE_PREFIX + name.upper()
+                command_parser.error(f"unknown variable {variable!r}: did you mean {meant}?")
+
+
 def _read_variable(
     command_parser: CommandParser, action: argparse.Action, environment: Mapping[str, str]
 ) -> list[str]:
@@ -233,6 +255,11 @@ def _read_variable(
     variable = VARIABLE_PREFIX + option.removeprefix("--").replace("-", "_").upper()
     if not (text := environment.get(variable)):
         return []
+    if _STRAY_TEXT.search(text):
+        command_parser.error(
+            f"{variable}: expected a value without quotes, a comment or a carriage return, got "
+            f"{text!r}"
+        )
     if action.nargs == 0:
         if text.lower() not in _BOOLEANS:
             command_parser.error(f"{variable}: expected true or false, got {text!r}")
