@@ -1,22 +1,26 @@
 """Tests of the memory and the disk space that a real store takes."""
 
 import asyncio
+import multiprocessing
+import os
 import shutil
 import subprocess
 import tracemalloc
-from collections.abc import Iterator
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
 
-from tests.replication.storage.model import NAME, Model, load, opened
+from tests.replication.storage.model import NAME, Model, load, opened, with_lists
 from unisono._base.errors import StorageError
 from unisono._base.limits import KIB, MIB
 from unisono.replication.protocol.settings import Space
 from unisono.replication.protocol.storage import Contents
 from unisono.replication.storage import log_store
 from unisono.replication.storage.layout import LogFiles
+from unisono.replication.storage.log_store import LogStore
+from unisono.replication.storage.maintenance import read_log
 from unisono.replication.store import open_store
 
 
@@ -71,18 +75,49 @@ def test_volume_without_a_size_is_not_full(tmp_path: Path, monkeypatch: pytest.M
         assert store.reserve(Space(MIB, MIB)).room_bytes > 2**40
 
 
-@pytest.fixture
-def volume(tmp_path: Path) -> Iterator[Path]:
-    if subprocess.call(["mount", "-t", "tmpfs", "-o", "size=24m,mode=700", "volume", tmp_path]):
+FORMATS = {
+    "ext4": (64, "mkfs.ext4 -q -m0"),
+    "xfs": (300, "mkfs.xfs -q"),
+    "btrfs": (128, "mkfs.btrfs -q"),
+}
+"""The size in MiB of a small volume of each file system, and the command that formats it."""
+FREE_BYTES = 24 * MIB
+
+
+@pytest.fixture(params=["tmpfs", *FORMATS])
+def volume(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]:
+    """Mount a file system on which about 24 MiB are free."""
+    (top := tmp_path / "volume").mkdir()
+    source: list[str | Path] = ["-t", "tmpfs", "-o", f"size={FREE_BYTES},mode=700", "volume"]
+    if request.param in FORMATS:
+        size, command = FORMATS[request.param]
+        if not shutil.which(command.split()[0]):
+            pytest.skip(f"needs {command.split()[0]}")
+        (image := tmp_path / "image").touch()
+        os.truncate(image, size * MIB)
+        subprocess.run([*command.split(), image], check=True, capture_output=True)
+        source = ["-o", "loop", image]
+    if subprocess.call(["mount", *source, top]):
         pytest.skip("cannot mount a file system")
-    yield tmp_path
-    subprocess.check_call(["umount", "--lazy", tmp_path])
+    try:
+        if (excess := shutil.disk_usage(top).free - FREE_BYTES) > 0:
+            with (top / "unused").open("wb") as file:
+                os.posix_fallocate(file.fileno(), 0, excess)
+        yield top
+    finally:
+        subprocess.check_call(["umount", "--lazy", top])
+        (tmp_path / "image").unlink(missing_ok=True)
 
 
 def fill_up(volume: Path) -> None:
-    with suppress(OSError), (volume / "other").open("ab") as file:
-        while True:
-            file.write(bytes(MIB))
+    """Take every free block. The sync makes all pages clean, so that a write needs its block."""
+    with (volume / "other").open("ab", buffering=0) as file:
+        for size in (MIB, 4 * KIB):
+            subprocess.check_call(["sync", "-f", volume])
+            with suppress(OSError):
+                for _ in range(1_000):
+                    file.write(bytes(size))
+    subprocess.check_call(["sync", "-f", volume])
 
 
 @pytest.mark.root
@@ -102,3 +137,107 @@ def test_reserve_outlasts_another_program_and_restarts(volume: Path) -> None:
     with opened(volume / "data") as store, pytest.raises(StorageError, match="full"):
         store.write(model.take())
     assert load(volume / "data") == expected
+
+
+def overwrite(store: LogStore, model: Model, volume: Path, rounds: int) -> None:
+    """Write 2 MiB in each round, while the state does not grow."""
+    for _ in range(rounds):
+        fill_up(volume)
+        for size in (100, 100 * KIB, MIB, MIB):
+            model.append(bytes(size))
+            store.write(model.take())
+            store.checkpoint_if_due()
+        model.checkpoint()
+        store.write(model.take())
+        while store.collect_garbage():
+            pass
+
+
+@pytest.mark.root
+@pytest.mark.parametrize(
+    "volume", ["ext4", "xfs", pytest.param("btrfs", marks=pytest.mark.slow)], indirect=True
+)
+def test_full_volume_can_be_overwritten_indefinitely(volume: Path) -> None:
+    model = Model()
+    with opened(volume / "data") as store:
+        store.reserve(Space(4 * MIB, MIB))
+        overwrite(store, model, volume, rounds=12)
+    assert load(volume / "data") == model.contents
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("volume", ["btrfs"], indirect=True)
+def test_files_that_are_copied_on_write_are_converted_on_a_full_volume(
+    volume: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The process that wrote them has crashed, and its reserve is a single extent."""
+    model, files = Model(), LogFiles(volume / "data")
+
+    def crash() -> None:
+        monkeypatch.setattr(log_store, "overwrite_in_place", lambda _: None)
+        store = LogStore(files, NAME)
+        store.open()
+        for each in transactions:
+            store.write(each)
+        with files.reserve.open("wb") as file:
+            os.posix_fallocate(file.fileno(), 0, 12 * MIB)
+
+    transactions = []
+    for size in (600 * KIB, 100):
+        model.append(bytes(size))
+        transactions.append(model.take())
+    assert run_in_child(crash) == 0
+    fill_up(volume)
+    with opened(files.directory) as store:
+        store.reserve(Space(4 * MIB, MIB))
+        paths = [files.database, files.wal, files.wal_index, files.journal, files.reserve]
+        for line in subprocess.check_output(["lsattr", *paths], text=True).splitlines():
+            assert "C" in line.split()[0], line
+        assert with_lists(read_log(files.directory).contents) == model.contents
+        overwrite(store, model, volume, rounds=2)
+    assert load(files.directory) == model.contents
+
+
+def run_in_child(work: Callable[[], None]) -> int:
+    """Return the exit status of a process that calls `work` and then ends without cleaning up."""
+    process = multiprocessing.get_context("fork").Process(target=lambda: (work(), os._exit(0)))
+    process.start()
+    process.join()
+    with closing(process):
+        return process.exitcode
+
+
+@pytest.mark.root
+@pytest.mark.parametrize(
+    ("volume", "command"),
+    [("xfs", "cp -r --reflink=always data"), ("btrfs", "btrfs -q subvolume snapshot .")],
+    indirect=["volume"],
+    ids=["xfs", "btrfs"],
+)
+@pytest.mark.parametrize("gets_space", [False, True])
+def test_full_volume_with_a_snapshot_fails_the_write_and_not_the_process(
+    volume: Path, command: str, *, gets_space: bool
+) -> None:
+    """The copy shares every block, including those of the file that SQLite has mapped."""
+    model, directory = Model(), volume / "data"
+    model.append(bytes(600 * KIB))
+    first, before = model.take(), model.contents
+    model.append(bytes(600 * KIB))
+    second = model.take()
+
+    def write() -> None:
+        with opened(directory) as store:
+            store.write(first)
+            subprocess.check_call([*command.split(), volume / "copy"], cwd=volume)
+            fill_up(volume)
+            with pytest.raises(StorageError):
+                store.write(second)
+            if gets_space:
+                (volume / "other").unlink()
+                subprocess.check_call(["sync", "-f", volume])
+                store.write(second)
+
+    assert run_in_child(write) == 0
+    (volume / "other").unlink(missing_ok=True)
+    subprocess.check_call(["sync", "-f", volume])
+    assert load(directory) == (model.contents if gets_space else before)

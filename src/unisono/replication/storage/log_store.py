@@ -6,15 +6,9 @@ those that lack space with blocks from its `Reserve`.
 
 from __future__ import annotations
 
-import errno
-import os
-import shutil
 import sqlite3
-import sys
-from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from functools import partial
-from pathlib import Path
 from time import monotonic
 from typing import Final
 
@@ -37,12 +31,12 @@ from unisono.replication.protocol.storage import (
     Transaction,
     Volume,
 )
+from unisono.replication.storage.copy_on_write import WalIndex, overwrite_in_place
 from unisono.replication.storage.journal import JournalWriter
 from unisono.replication.storage.layout import (
     LogFiles,
     check_layout,
     exists,
-    lock_directory,
     prepare_directory,
 )
 from unisono.replication.storage.records import (
@@ -59,6 +53,7 @@ from unisono.replication.storage.records import (
     seal,
     storage_errors,
 )
+from unisono.replication.storage.reserve import Reserve, lacks_space
 from unisono.replication.storage.verification import (
     StoredLog,
     WitnessWriter,
@@ -66,11 +61,6 @@ from unisono.replication.storage.verification import (
     read_witness,
 )
 
-WORKING_BYTES: Final = 6 * MIB
-"""What the journal and the WAL take, apart from the entries of the current transaction."""
-RELEASE_STEP_BYTES: Final = MIB // 4
-"""The least of the reserve that is released. It is small, as another program may be waiting."""
-_SQLITE_NO_SPACE: Final = sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_SHMSIZE
 FILE_CHECK_SECONDS: Final = 1.0
 """The minimum interval between checks that the files still exist. Each one releases the GIL."""
 CHECKPOINT_BYTES: Final = 4 * MIB
@@ -136,7 +126,8 @@ class LogStore:
         assert stored is not None
         with storage_errors("open", self._files.database), self._resources as resources:
             self._reading.close()
-            self._reserve.release()  # SQLite creates the index of its WAL
+            overwrite_in_place(self._files)
+            self._reserve.release()  # a damaged log needs new files
             self._writer = self._recover(stored, resources)
             self._inodes = self._identify_files()
             self._resources = resources.pop_all()
@@ -144,7 +135,7 @@ class LogStore:
     def _lock_directory(self, resources: ExitStack) -> None:
         directory = self._files.directory
         prepare_directory(directory)
-        resources.enter_context(lock_directory(directory))
+        resources.enter_context(self._reserve.lock_directory())
         check_layout(directory)
 
     def _read(self, resources: ExitStack, streams: bool) -> Contents:
@@ -189,14 +180,16 @@ class LogStore:
             manifest = _describe_damage(manifest, stored, files.set_aside())
         if stored.manifest is None or stored.new_damage:
             create_database(files.database, manifest)
-        database = self._database = resources.enter_context(closing(connect(files.database)))
-        prepare_for_writing(database)
+        index = resources.enter_context(closing(WalIndex(files.wal_index)))
+        database = self._database = connect(files.database)
+        resources.callback(_close_database, database, index)
+        self._reserve.run(partial(_prepare_database, database, index))
         manifest = replace(manifest, witness=witness.file_id, is_rolled_back=False)
         journal = JournalWriter(
             files.journal, store_id, [] if manifest.damage else stored.journaled
         )
         self._journal = resources.enter_context(closing(journal))
-        return Writer(database, journal, witness, manifest)
+        return Writer(database, index, journal, witness, manifest)
 
     def write(self, transaction: Transaction) -> None:
         """Make a transaction durable. After StorageError, the caller may try it again."""
@@ -262,11 +255,9 @@ class LogStore:
     def checkpoint_if_due(self) -> None:
         """Recycle the WAL if it is large. Call this after reporting the result of each write."""
         if self._writer is not None and self._writer.wal_room <= 0:
-            try:
-                self._writer.checkpoint()
-            except sqlite3.Error as error:  # the WAL keeps the data; a lasting error fails a write
-                with suppress(OSError, sqlite3.Error):
-                    self._reserve.retry(self._writer.checkpoint, error)
+            # The WAL keeps the data, and a lasting error fails a write.
+            with suppress(OSError, sqlite3.Error):
+                self._reserve.run(self._writer.checkpoint)
             self._reserve.refill()
 
     def close(self) -> None:
@@ -276,9 +267,9 @@ class LogStore:
             if self._writer is not None:
                 with suppress(OSError, sqlite3.Error, StorageError):  # the journal keeps the data
                     self._check_files()
+                    self._reserve.note_size()
                     self._writer.finish()
-                    assert self._database is not None
-                    self._database.close()
+                    self._writer.close()
                     self._reserve.refill()  # takes over the blocks of the WAL
         finally:
             self.abort()
@@ -293,6 +284,21 @@ class LogStore:
         """Abandon the connection after a fork, since closing it could delete the parent's WAL."""
         leak_reference((self._database, self._resources))
         self._writer, self._resources = None, ExitStack()
+
+
+def _prepare_database(database: sqlite3.Connection, index: WalIndex) -> None:
+    index.allocate()
+    prepare_for_writing(database)
+
+
+def _close_database(database: sqlite3.Connection, index: WalIndex) -> None:
+    try:
+        index.allocate()
+    except OSError as error:
+        if lacks_space(error):
+            leak_reference(database)  # closing checkpoints the WAL, which could raise SIGBUS
+            return
+    database.close()
 
 
 def _describe_damage(manifest: Manifest, stored: StoredLog, set_aside: int) -> Manifest:
@@ -318,11 +324,13 @@ class Writer:
     def __init__(
         self,
         database: sqlite3.Connection,
+        index: WalIndex,
         journal: JournalWriter,
         witness: WitnessWriter,
         manifest: Manifest,
     ) -> None:
         self._database = database
+        self._index = index
         self._journal = journal
         self._witness = witness
         self._manifest = manifest
@@ -388,6 +396,7 @@ class Writer:
         """
         before, self._data_bytes = (self._manifest, self._staged), 0
         try:
+            self._index.allocate()
             key, data = self._begin(transaction, appended)
             sequence = self._manifest.sequence + 1
             self._manifest = replace(
@@ -526,90 +535,10 @@ class Writer:
     def checkpoint(self) -> None:
         """Copy the WAL into the database, without waiting for readers."""
         self.wal_room = CHECKPOINT_BYTES
+        self._index.allocate()
         self._database.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
 
-
-class Reserve:
-    """The ballast file, which holds the blocks that a log will need if its volume fills up.
-
-    It makes up the difference between the size of the log's files and the size they may reach.
-    """
-
-    def __init__(self, files: LogFiles) -> None:
-        self._files = files
-        self.target: Space | None = None
-
-    def refill(self) -> None:
-        """Bring the file as close to its target as the volume allows."""
-        if (target := self.target) is None or not hasattr(os, "posix_fallocate"):  # as on macOS
-            return
-        files = self._files
-        with suppress(OSError):  # the next measurement shows the shortage
-            # These are separate, because the WAL cannot use the free pages of the database.
-            database = target.data_bytes + target.transaction_bytes - _file_size(files.database)
-            wal = (
-                WORKING_BYTES
-                + target.transaction_bytes
-                - _file_size(files.wal)
-                - _file_size(files.journal)
-            )
-            available = _file_size(files.reserve) + shutil.disk_usage(files.directory).free
-            self._resize(min(max(database, 0) + max(wal, 0), available))
-
-    def release(self, size: int = RELEASE_STEP_BYTES) -> bool:
-        """Return up to `size` bytes to the volume. Return False if none are left."""
-        held = _file_size(self._files.reserve)
-        self._resize(max(held - size, 0))
-        return held > size
-
-    def retry(self, write: Callable[[], object], error: OSError | sqlite3.Error) -> None:
-        """Repeat a failed write with more and more of the reserve, or raise its last error."""
-        size, may_retry = RELEASE_STEP_BYTES, True
-        try:
-            while may_retry and _lacks_space(error):
-                may_retry = self.release(size)
-                try:
-                    write()
-                except (OSError, sqlite3.Error) as next_error:
-                    error, size = next_error, size * 3 // 2
-                else:
-                    return
-            raise error
-        finally:
-            self.refill()
-
-    def measure(self) -> Volume:
-        """Return the state of the volume. Raises OSError."""
-        files = self._files
-        usage = shutil.disk_usage(files.directory)
-        if not usage.total:  # ramfs and some FUSE file systems report no size, and are not full
-            return Volume(0, 0, sys.maxsize)
-        own = sum(map(_file_size, (files.database, files.wal, files.journal)))
-        with suppress(FileNotFoundError):  # a file system that compresses allocates nothing
-            own += files.reserve.stat().st_blocks * 512
-        return Volume(usage.free, usage.total, usage.free + own - WORKING_BYTES)
-
-    def _resize(self, size: int) -> None:
-        if size == (held := _file_size(self._files.reserve)):
-            return
-        descriptor = os.open(self._files.reserve, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
-        try:
-            if size > held:
-                os.posix_fallocate(descriptor, held, size - held)
-            else:
-                os.ftruncate(descriptor, size)
-        finally:
-            os.close(descriptor)
-
-
-def _file_size(path: Path) -> int:
-    try:
-        return path.stat().st_size
-    except FileNotFoundError:
-        return 0
-
-
-def _lacks_space(error: OSError | sqlite3.Error) -> bool:
-    if isinstance(error, OSError):
-        return error.errno == errno.ENOSPC
-    return getattr(error, "sqlite_errorcode", None) in _SQLITE_NO_SPACE
+    def close(self) -> None:
+        """Close the database, which moves the WAL into it and deletes that."""
+        self._index.allocate()
+        self._database.close()

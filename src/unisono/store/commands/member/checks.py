@@ -17,8 +17,9 @@ from typing import Any, Final
 
 from unisono._base.errors import ConfigError, UnisonoError, UsageError
 from unisono._os.linux.listen_socket import check_socket_path
-from unisono.replication.storage.layout import check_directory, check_layout, lock_directory
+from unisono.replication.storage.layout import LogFiles, check_directory, check_layout
 from unisono.replication.storage.records import storage_errors
+from unisono.replication.storage.reserve import Reserve
 from unisono.store.client.member_options import SHARING_ADVICE
 from unisono.store.wire.addresses import parse_address
 
@@ -50,7 +51,7 @@ def check_data_dir(directory: Path, *, is_default: bool) -> None:
     with storage_errors("open", directory):
         check_directory(directory)
         if directory.is_dir():
-            with lock_directory(directory):
+            with Reserve(LogFiles(directory)).lock_directory():
                 check_layout(directory)
             return
     try:
