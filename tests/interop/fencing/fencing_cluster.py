@@ -22,7 +22,7 @@ listeners {{ multicast {{ key_file = "/run/key"; interface = "eth0"; }} }}
 backends {{ qmp {{ path = "/run/machines"; }} }}
 cluster {{
     key_file = "/run/hosts_key"; {0}
-    pacemaker = "no"; confirm_command = "sh /run/last_fenced";
+    pacemaker = "no"; confirm_command = "sh /run/last_fenced"; confirmation_seconds = "600";
 }}
 """
 VIRTD: Final = """

@@ -63,7 +63,6 @@ def active_units() -> list[str]:
 
 def spawn(unit: str, command: str, **variables: str) -> "subprocess.Popen[bytes]":
     for name in settings(unit)["RuntimeDirectory"]:
-        variables["RUNTIME_DIRECTORY"] = f"/run/{name}"
         Path("/run", name).mkdir(exist_ok=True)
     files = [name.lstrip("-") for name in settings(unit)["EnvironmentFile"]]
     lines = [f". {file}" for file in files if Path(file).exists()]
