@@ -327,7 +327,8 @@ class DomainHistory:
             self.seen.add(uuid, found.run.unconfirmed_start)
         if not (domain.departure or domain.is_migrating):
             self._departures.discard(uuid)
-        if not (found.is_active or domain.is_migrating) and self._events.pop(uuid, None):
+        if not (found.is_active or domain.is_migrating) and uuid in self._events:
+            del self._events[uuid]
             self.ended.pop(uuid, None)
             if domain.ending is Ending.HERE:
                 self.ended[uuid] = None

@@ -252,7 +252,7 @@ def load_libvirt() -> ModuleType:
     try:
         libvirt = import_module("libvirt")  # has no type stubs
     except ImportError as error:
-        missing = describe_missing("libvirt-python", "python3-libvirt")
+        missing = describe_missing("libvirt-python")
         raise ConfigError(f"{missing} ({error})") from error
     libvirt.registerErrorHandler(lambda _context, _error: None, None)  # do not print errors
     libvirt.virEventRegisterDefaultImpl()
