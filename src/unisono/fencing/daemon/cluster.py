@@ -105,8 +105,9 @@ class ClusterBackend:
         self, responsive: Collection[int]
     ) -> Iterator[tuple[Machine, str, list[HostState]]]:
         """Yield each VM with the result of `Inquiry.predict` for a request to fence it by name."""
-        machines, hosts = self._group.cluster.records.machines, self.known_hosts()
-        parts, cluster = machines.split_by_target(), self._group.cluster
+        cluster, hosts = self._group.cluster, self.known_hosts()
+        machines = cluster.records.machines.without_gone()
+        parts = machines.split_by_target()
         refusals = cluster.refusals | {cluster.node: self._group.local.refusals}
         for vm in machines.list_all(responsive):
             inquiry = Inquiry("", OFF, vm.name)
@@ -132,7 +133,7 @@ class ClusterBackend:
     def find_conflicts(self) -> dict[str, str]:
         """Return a warning, by name, for each VM whose name and UUID do not correspond."""
         cluster = self._group.cluster
-        return cluster.records.machines.find_conflicts(cluster.name_of)
+        return cluster.records.machines.without_gone().find_conflicts(cluster.name_of)
 
     async def _check_evidence(self, *identities: str) -> None:
         """Probe the hosts that only a confirmation clears of these VMs, and prove quorum."""
