@@ -122,7 +122,6 @@ def test_ambiguous_or_invalid_stdin_is_rejected(text: str) -> None:
         "\xa0action=status",
         "nodename=a action=status",
         "timeout=5 action=status",
-        "# comment\raction=status",
         "action=status\noption=reboot",
         "#" * 65_536 + "\naction=status",
     ],
@@ -137,6 +136,7 @@ def test_unreadable_action_is_not_a_reboot(line: str) -> None:
     [
         ("\ufeffaction=status\r\nport=vm\r\n", fv.STATUS),
         ("port=vm # action=status\n # action=on\nlogin=root\nnodename=a", fv.REBOOT),
+        ("# comment\rport=vm\raction=status", fv.STATUS),
         ("acton=status\naction=off", fv.OFF),
         ("option=reboot\naction=monitor", fv.DEVSTATUS),
         ("option=reboot\naction=off", fv.OFF),

@@ -175,12 +175,12 @@ def read_input(options: Options, keys: Sequence[str], data: bytes) -> list[str]:
     if data.startswith((b"\xff\xfe", b"\xfe\xff")):
         raise OptionError("The input is in UTF-16: expected UTF-8")
     ignored, skipped = [], []
-    for line in data.decode("utf-8", "surrogateescape").removeprefix("\ufeff").split("\n"):
-        first, _, rest = line.replace("\t", " ").replace("\r", " ").strip(" ").partition(" ")
+    for raw in data.removeprefix(b"\xef\xbb\xbf").splitlines():
+        line = raw.decode("utf-8", "surrogateescape")
+        first, _, rest = line.replace("\t", " ").strip(" ").partition(" ")
         key, _, value = first.partition("=")
         key = key.lower()
         if first.startswith("#"):
-            skipped.append(line.partition("\r")[2])  # an editor shows it as the next line
             continue
         skipped.append(rest.partition("#")[0])
         if key in IGNORED:
