@@ -139,7 +139,7 @@ def test_shell_and_python_share_a_lock_on_a_host_with_two_members_and_no_daemon(
 
 
 @pytest.mark.parametrize(("environment", "expected", "start"), ENVIRONMENTS)
-def test_python_names_the_url_and_the_command_that_starts_its_member(
+def test_python_names_the_url_and_advises_a_restart(
     run: Path, monkeypatch: pytest.MonkeyPatch, environment: dict, expected: str, start: str
 ) -> None:
     async def read() -> None:

@@ -185,7 +185,7 @@ def test_development_member_is_found_without_an_address(tmp_path: Path) -> None:
         status, log = running.stop()
     assert status == 0
     assert {json.loads(line)["level"] for line in log.splitlines()} == {"info"}
-    assert not [*directory.iterdir()]
+    assert [each.name for each in directory.iterdir()] == ["member.sock.store"]
 
 
 @pytest.mark.long

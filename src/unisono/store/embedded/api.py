@@ -45,6 +45,9 @@ def embedded(
     file cannot be used, StorageError if `data_dir` cannot be used, and UnisonoError if no ring
     forms within `timeout`. If entering is cancelled, the member is stopped.
 
+    A member founds no store on a Unix socket that has served another one, or from a name in `peers`
+    that may cover several members unless `size` is set. Its first call then raises StorageError.
+
     Args:
         name: The cluster name, which must be the same on all members. With a `daemon:` URL or the
             path of an instance directory, the member uses that daemon's ring instead of its own,

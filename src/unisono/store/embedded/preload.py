@@ -12,7 +12,7 @@ from typing import Final
 from unisono._os.blocking_calls import BlockingCalls, TooManyCalls
 
 RING_MODULES: Final = ("unisono.engine.driver.secure_network",)
-MEMBER_MODULES: Final = ("unisono.store.server.gateway.local",)
+MEMBER_MODULES: Final = ("unisono.store.server.founding", "unisono.store.server.gateway.local")
 """The modules of a member of the store."""
 GATEWAY_MODULES: Final = ("unisono.store.server.gateway.listeners",)
 METRICS_MODULES: Final = (

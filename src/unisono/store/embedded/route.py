@@ -45,7 +45,7 @@ class EmbeddedRoute(Route):
         """Wrap a server that is not running yet. It serves other clients at `addresses`."""
         super().__init__(destination, server.node)
         self._server = server
-        self._addresses = addresses
+        server.addresses = addresses
         self._stack = AsyncExitStack()
         self._process = forks.current()
         self._gateway: Gateway
@@ -60,8 +60,8 @@ class EmbeddedRoute(Route):
         from unisono.store.server.gateway.server import Gateway
 
         self._gateway = self._stack.enter_context(closing(Gateway(server.member, is_public=False)))
-        if self._addresses:
-            await self._stack.enter_async_context(server.serve(ServeOptions(self._addresses)))
+        if server.addresses:
+            await self._stack.enter_async_context(server.serve(ServeOptions(server.addresses)))
         self.member = server.member
 
     async def _disconnect(self) -> None:

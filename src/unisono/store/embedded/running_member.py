@@ -162,9 +162,11 @@ class _MemberHandle:
     async def run(self) -> RunningMember:
         """Start the member and its peer tracker, and wait for a ring."""
         settings = self._make_settings(await self._resolve_local_address())
-        # A store counts the voters that it was founded with, but a ring has only this number.
-        if self._spec.members.guess and self._spec.data_dir is None:
-            raise UsageError(self._spec.members.guess)
+        spec = self._spec
+        # A store that exists knows its voters, so `FoundingGuard` decides for a member of one.
+        may_join = spec.data_dir and (spec.keyring.source or len(settings.nodes) == 1)
+        if spec.members.guess and not may_join:
+            raise UsageError(spec.members.guess)
         try:
             keys = self._load_keys(settings)
             member = self._member = RingMember(settings, log=self._log, key_store=keys)

@@ -28,6 +28,7 @@ from unisono.store.server.clients import ServeOptions
 from unisono.store.server.keyring import Keyring
 
 if TYPE_CHECKING:
+    from unisono.store.server.founding import FoundingGuard
     from unisono.store.server.gateway.server import Gateway
     from unisono.store.server.member import Member
 
@@ -93,12 +94,15 @@ class Server:
         self.options = options
         self.member: Member | None = None
         """The member, while it runs."""
+        self.addresses: tuple[str, ...] = ()
+        """Where it is going to serve. Set this before the start, which may found a store."""
         self.waiting_for = ""
         """What the start is waiting for, in words."""
         self._keyring = keyring
         self._read_blackbox = read_blackbox
         self._stack = AsyncExitStack()
         self._is_serving = False
+        self._guard: FoundingGuard
 
     async def __aenter__(self) -> Self:
         """Wait for a ring, and start the member without waiting for a majority."""
@@ -133,6 +137,7 @@ class Server:
         return host
 
     async def _start_member(self, stack: AsyncExitStack, data_dir: Path) -> Member:
+        from unisono.store.server.founding import FoundingGuard
         from unisono.store.server.gateway.local import serve_owner
         from unisono.store.server.member import Member, MemberSettings, choose_lease
 
@@ -151,6 +156,8 @@ class Server:
             follows_node_list=not (self.options.voters or spec),
         )
         member = Member(host, settings, self._keyring, self._read_blackbox)
+        self._guard = FoundingGuard(member, self._explain_guess)
+        await self._guard.protect(self.addresses)
         member.driver.on_vote = host.report_vote
         stack.callback(asyncio.create_task(host.send_votes()).cancel)
         try:
@@ -165,6 +172,11 @@ class Server:
             ) from error
         return member
 
+    def _explain_guess(self) -> str:
+        if isinstance(self.node, EmbeddedNode) and not self.options.voters:
+            return self.node._spec.members.guess
+        return ""
+
     @asynccontextmanager
     async def serve(self, options: ServeOptions) -> AsyncGenerator[Gateway, None]:
         """Let the running member accept clients during a block, and then finish their requests."""
@@ -178,8 +190,10 @@ class Server:
             raise UsageError("this member already serves clients: pass all addresses in one call")
         self._is_serving = True
         try:
+            await self._guard.protect(options.addresses)
             with closing(Gateway(member, is_public=True)) as gateway:
                 async with listen(gateway, options), AsyncExitStack() as stack:
+                    await stack.enter_async_context(self._guard.recording(options.addresses))
                     stack.push_async_callback(gateway.drain)
                     yield gateway
         finally:

@@ -192,6 +192,7 @@ class _Service:
                     await asyncio.to_thread(ensure_key, self._instance)
                 except ConfigError as error:  # it matters only if the key is needed
                     self._key_problem = str(error)
+            self._server.addresses = tuple(self._addresses)
             return await stack.enter_async_context(self._server)
 
         async def explain() -> None:
