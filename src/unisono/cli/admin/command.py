@@ -13,7 +13,7 @@ import os
 import sys
 from argparse import Namespace
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
@@ -393,14 +393,16 @@ def _restore(options: Namespace) -> _Outcome:
         raise UsageError(f"{options.path} is not empty: restore into a new directory")
     if is_pipe(options.file) and not options.yes:
         raise UsageError("not confirmed: standard input has the backup; use --yes to confirm")
-    status = offline.describe_log(log := _read_log(options.file))
-    forgets = options.forget_revocations
-    keys = offline.list_old_keys(log, new_key=options.new_key, forget_revocations=forgets)
-    confirm(
-        f"This starts a new cluster from {options.file}. All writes after {_position(status)} are "
-        "lost. Unless this is a drill, all members of the old cluster must have been stopped.",
-        is_confirmed=options.yes,
-    )
+    with maintenance.preparing_restore(options.path, options.owner):
+        status = offline.describe_log(log := _read_log(options.file))
+        forgets = options.forget_revocations
+        keys = offline.list_old_keys(log, new_key=options.new_key, forget_revocations=forgets)
+        confirm(
+            f"This starts a new cluster from {options.file}. All writes after {_position(status)} "
+            "are lost. Unless this is a drill, all members of the old cluster must have been "
+            "stopped.",
+            is_confirmed=options.yes,
+        )
     with progress_bar("Restoring") as progress:
         maintenance.restore(
             log, options.path, progress, owner=options.owner, list_old_keys=lambda _: keys
@@ -553,8 +555,10 @@ def confirm(warning: str, *, is_confirmed: bool) -> None:
     if not sys.stdin.isatty():
         raise UsageError("not confirmed: standard input is not a terminal; use --yes to confirm")
     print("Type yes to continue: ", end="", file=sys.stderr, flush=True)
-    if sys.stdin.readline().strip() != "yes":
-        raise UsageError('not confirmed: the answer was not "yes"')
+    with suppress(KeyboardInterrupt):  # here it declines, rather than interrupting any work
+        if sys.stdin.readline().strip() == "yes":
+            return
+    raise UsageError('not confirmed: the answer was not "yes"')
 
 
 @contextmanager

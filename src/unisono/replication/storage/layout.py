@@ -126,7 +126,10 @@ def read_start(path: Path, size: int) -> bytes:
 def check_layout(directory: Path) -> None:
     """Raise StorageError after an interrupted restore, or for unknown data without a log."""
     if exists(directory / RESTORE_MARKER):
-        raise StorageError(f"the restore into {directory} has not finished: run it again")
+        raise StorageError(
+            f"the restore into {directory} has not finished: run it again or, for a deliberate "
+            "start without the backup, delete everything in that directory"
+        )
     if not has_log(directory):
         refuse_unknown_files(directory, _LEFTOVERS)
 
