@@ -129,6 +129,8 @@ class UsageError(UnisonoError):
 class ConfigError(UnisonoError):
     """The configuration is invalid. The message gives the location, key and expected value.
 
+    A client also raises it if its addresses lead to another cluster than the one it has been using.
+
     Example:
         >>> async with unisono.embedded("shop", listen="127.0.0.1:7400", key_file="/dev/null/key"):
         ...     pass

@@ -18,6 +18,7 @@ import unisono.store.commands.member.service
 import unisono.store.embedded.api  # noqa: F401  # saves each forked process the imports
 from tests.rigs.processes.programs import Process, running
 from tests.support import forked
+from tests.support.empty_backup import restore_empty
 from unisono import blocking
 from unisono.cli.demo.local_cluster import end_lock_delay, free_network, make_key
 
@@ -117,9 +118,15 @@ class MemberCluster(ExitStack):
             process.wait()
 
     def wipe(self, number: int) -> None:
-        """Kill a member and delete its data."""
+        """Kill a member, and delete its data and the record of its socket."""
         self.kill(number)
         shutil.rmtree(self.directory / str(number))
+        (self.directory / f"{number}.sock.store").unlink()
+
+    def restore_empty(self, number: int) -> None:
+        """Kill a member and restore a backup without any objects."""
+        self.kill(number)
+        restore_empty(self.directory / str(number))
 
     def _run(self, *arguments: object) -> AbstractContextManager[Process]:
         program = UNISONO[1:] if self._fork else UNISONO

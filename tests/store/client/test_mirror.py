@@ -9,6 +9,7 @@ import pytest
 
 import unisono
 from tests.store.support.lab import Members, open_items, read_all, run_alone, simulate
+from tests.support.empty_backup import restore_empty
 from unisono import Dict, Unavailable, UsageError
 from unisono.store.client.aio.dictionary import DictMirror
 from unisono.store.server import watches
@@ -98,19 +99,21 @@ def test_mirror_is_readable_if_an_outage_delays_the_end_of_its_download(
     simulate(work, size=1)
 
 
-def test_mirror_starts_again_after_the_data_is_lost() -> None:
+def test_mirror_starts_again_after_a_restore(tmp_path: Path) -> None:
     async def work(members: Members) -> None:
         async with open_items(members) as items:
             await items.set("a", 1)
             local = await items.mirror()
-            members.wipe()
+            members.kill()
+            await asyncio.sleep(1)
+            restore_empty(tmp_path / "1")
             members.start()
             assert await local.latest() == {}
             await items.set("b", 2)
             await asyncio.sleep(0.1)
             assert local == {"b": 2}
 
-    simulate(work, size=1)
+    simulate(work, size=1, directory=tmp_path)
 
 
 def test_each_lock_needs_a_catch_up() -> None:

@@ -1,6 +1,7 @@
 """What a client does when its member or the whole cluster is no longer what it was."""
 
 import asyncio
+import shutil
 from pathlib import Path
 from typing import Any
 
@@ -8,8 +9,10 @@ import pytest
 from msgspec.structs import replace
 
 import unisono
+from tests.rigs.processes.members import members as real_members
 from tests.store.support.simulated_members import Members, in_listed_order  # noqa: F401  # a fixture
-from unisono import Counter, Dict
+from tests.support.empty_backup import restore_empty
+from unisono import ConfigError, Counter, Dict, Queue, blocking
 from unisono.store.client.remote.channel import NO_STATUS, ClusterPin
 from unisono.store.client.remote.writer import CommandWriter
 from unisono.testing import Cluster
@@ -18,10 +21,12 @@ pytestmark = pytest.mark.usefixtures("in_listed_order")
 
 
 @pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.long)])
-def test_open_objects_survive_an_empty_restart(size: int, caplog: pytest.LogCaptureFixture) -> None:
+def test_open_objects_survive_an_empty_restore(
+    size: int, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     """A command that was sent has an unknown outcome. One issued during the outage succeeds."""
     cluster = Cluster(size)
-    members = Members(cluster)
+    members = Members(cluster, directory=tmp_path)
 
     async def main() -> None:
         members.start()
@@ -34,8 +39,11 @@ def test_open_objects_survive_an_empty_restart(size: int, caplog: pytest.LogCapt
                 pass
             await carts.count()
             sent = carts.set("eve", 100)
-            members.wipe()
+            members.kill()
             await asyncio.sleep(3)
+            restore_empty(tmp_path / "1")
+            for node in cluster.nodes[1:]:
+                shutil.rmtree(tmp_path / str(node))
             waiting = carts.set("bob", 2)
             members.start()
             with pytest.raises(unisono.CommitUnknown):
@@ -49,6 +57,67 @@ def test_open_objects_survive_an_empty_restart(size: int, caplog: pytest.LogCapt
 
     cluster.run(main(), hours=0.1)
     assert "has been created again" in caplog.text
+
+
+@pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.long)])
+def test_running_client_refuses_a_cluster_that_has_started_empty(size: int) -> None:
+    """Whatever waits is told, and a holder long before its lease ends."""
+    cluster = Cluster(size)
+    members = Members(cluster)
+
+    async def main() -> None:
+        members.start()
+        await members.wait_until_synced()
+        async with unisono.connect(members.url, lease=200) as client:
+            carts, jobs = await client.open("carts", Dict), await client.open("jobs", Queue)
+            await carts.set("ann", 1)
+            held = await asyncio.create_task(client.lock("report").acquire())
+            local = await carts.mirror()
+            calls = anext(await carts.watch()), jobs.consume(asyncio.sleep)
+            waiting = [*map(asyncio.ensure_future, (*calls, client.lock("report").acquire()))]
+            await asyncio.sleep(1)
+            members.wipe()
+            members.start()
+            async with asyncio.timeout(10):
+                assert "unrelated" in await held.lost()
+                for call in waiting:
+                    with pytest.raises(ConfigError, match="unrelated"):
+                        await call
+            held.release()
+            for _ in range(2):
+                for call in carts.get("ann"), carts.set("bob", 2), local.latest():
+                    with pytest.raises(ConfigError, match="unrelated"):
+                        await call
+                await asyncio.sleep(30)
+        async with unisono.connect(members.url) as new:
+            assert not await new.admin.objects()
+
+    cluster.run(main(), hours=0.1)
+
+
+@pytest.mark.long
+def test_blocking_client_refuses_another_store_until_its_own_is_back() -> None:
+    with (
+        real_members(1) as cluster,
+        blocking.connect(cluster.sockets[0]) as local,
+        blocking.connect(cluster.url, credentials=cluster.credentials) as remote,
+    ):
+        counters = [each.open("invoices", blocking.Counter) for each in (local, remote)]
+        assert [each.add() for each in counters] == [1, 2]
+        data, record = cluster.directory / "0", cluster.directory / "0.sock.store"
+        cluster.kill(0)
+        original = data.rename(cluster.directory / "elsewhere")
+        record.unlink()
+        cluster.start(0)
+        for each in counters:
+            with pytest.raises(ConfigError, match="unrelated"):
+                each.get()
+            with pytest.raises(ConfigError, match="unrelated"):
+                each.add()
+        cluster.wipe(0)
+        original.rename(data)
+        cluster.start(0)
+        assert [each.add() for each in counters] == [3, 4]
 
 
 def test_durable_restart_is_transparent(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -116,21 +185,21 @@ def test_early_failures_do_not_slow_down_a_later_failover() -> None:
 def test_client_stays_with_its_cluster() -> None:
     pin = ClusterPin(None)
 
-    def meet(address: str, cluster: bytes, is_last_resort: bool = True, **changes: Any) -> str:
+    def meet(cluster: bytes, is_last_resort: bool = True, **changes: Any) -> str:
         status = replace(NO_STATUS, **{"cluster": cluster, "voters": 3, **changes})
-        return str(pin.admit(address, status, 0, is_last_resort=is_last_resort) or "")
+        return str(pin.admit(status, 0, is_last_resort=is_last_resort) or "")
 
-    assert not meet("a", b"1")
-    assert "cluster 'bank'" in meet("a", b"1", cluster_name="bank")
-    assert "namespace 'billing'" in meet("a", b"1", namespace="billing")
-    assert "unrelated" in meet("b", b"2")
-    assert "drill" in meet("a", b"2", voters=1)
-    assert "another cluster" in meet("a", b"2", is_last_resort=False)
-    assert not meet("a", b"2")
-    assert not meet("b", b"2")
-    assert not meet("c", b"3", predecessor=b"2", is_restored=True)
-    assert not meet("d", b"4", predecessor=b"2", is_restored=True)
-    assert "from which" in meet("a", b"2")
+    assert not meet(b"1")
+    assert "cluster 'bank'" in meet(b"1", cluster_name="bank")
+    assert "namespace 'billing'" in meet(b"1", namespace="billing")
+    assert "unrelated" in meet(b"2")
+    assert "unrelated" in meet(b"2", predecessor=b"0")
+    assert "drill" in meet(b"2", predecessor=b"1", is_restored=True, voters=1)
+    assert "another cluster" in meet(b"2", predecessor=b"1", is_last_resort=False)
+    assert not meet(b"2", predecessor=b"1")
+    assert not meet(b"3", predecessor=b"2", is_restored=True)
+    assert not meet(b"4", predecessor=b"2", is_restored=True)
+    assert "from which" in meet(b"2")
 
 
 def test_session_that_ends_while_it_is_resumed_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:

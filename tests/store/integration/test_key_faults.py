@@ -15,6 +15,7 @@ from tests.store.support.lab import (
     read_all,
     simulate,
 )
+from tests.support.empty_backup import restore_empty
 from unisono import Compacted, Dict, KeyEvent, UsageError
 from unisono.store.server import key_expiry
 from unisono.store.state import timers
@@ -207,12 +208,14 @@ def test_transaction_that_changes_nothing_returns_a_usable_revision() -> None:
     simulate(work, size=1)
 
 
-def test_watch_reports_that_the_cluster_has_lost_its_data() -> None:
+def test_watch_reports_that_the_cluster_has_lost_its_data(tmp_path: Path) -> None:
     async def work(members: Members) -> None:
         async with open_items(members) as items:
             await items.set("a", 1)
             waiting, idle = asyncio.ensure_future(anext(await items.watch())), await items.watch()
-            members.wipe()
+            members.kill()
+            await asyncio.sleep(1)
+            restore_empty(tmp_path / "1")
             members.start()
             for event in waiting, anext(idle):
                 with pytest.raises(Compacted):
@@ -221,7 +224,7 @@ def test_watch_reports_that_the_cluster_has_lost_its_data() -> None:
             await items.set("b", 2)
             assert (await anext(events)).key == "b"
 
-    simulate(work, size=1)
+    simulate(work, size=1, directory=tmp_path)
 
 
 @pytest.mark.long

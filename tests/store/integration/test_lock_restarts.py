@@ -39,9 +39,7 @@ async def test_restart_without_holders_causes_no_delay(tmp_path: Path) -> None:
 async def test_reconnected_holder_blocks_the_lock_until_it_has_stopped(tmp_path: Path) -> None:
     async with members(tmp_path) as cluster, unisono.connect(cluster.url, lease=150) as old:
         held = await old.lock("job", grace=60).acquire()
-        await cluster.stop()
-        cluster.wipe()
-        await cluster.start(0)
+        await cluster.restart_forgetful()
         await held.lost()
         while not await old.admin.locks():
             pass

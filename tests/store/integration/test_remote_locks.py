@@ -91,10 +91,8 @@ async def test_waiter_holds_back_after_the_cluster_has_lost_its_data(
         waiting = asyncio.create_task(waiter.acquire())
         while not (await second.admin.locks())[0].waiters:
             pass
-        await cluster.stop()
-        cluster.wipe()  # as in a new container
-        await cluster.start(0)
-        assert "restarted without its data" in await held.lost()
+        await cluster.restart_forgetful()
+        assert "replaced by a recovery" in await held.lost()
         held.release()
         await first.close()
         while not (locks := await second.admin.locks()):

@@ -1,13 +1,13 @@
 """Embedded members that serve clients over Unix sockets, all on the test's event loop."""
 
 import asyncio
-import shutil
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import count
 from pathlib import Path
 
 import unisono
+from tests.support.empty_backup import restore_empty
 from tests.support.loopback import LOOP
 from unisono.store.server.gateway.server import Gateway
 
@@ -44,9 +44,12 @@ class Members:
         for number in numbers or [*self._stacks]:
             await self._stacks.pop(number).aclose()
 
-    def wipe(self) -> None:
-        """Delete the data of all members, which must have stopped."""
-        shutil.rmtree(self._data)
+    async def restart_forgetful(self) -> None:
+        """Replace the only member with a successor that has no data and no lock delay."""
+        await self.stop()
+        await asyncio.to_thread(restore_empty, self._data / "0")
+        await self.start(0)
+        await self.nodes[0].admin.end_lock_delay()
 
     def disconnect_clients(self) -> None:
         for gateway in self.gateways.values():

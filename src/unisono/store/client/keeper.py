@@ -7,7 +7,7 @@ from typing import Any
 
 from unisono._base.errors import PermissionDenied, WireError
 from unisono._base.holds import RENEWALS_PER_LEASE, Hold, LeaseKeeper, LeaseState
-from unisono.store.client.remote.channel import Channel, Roster
+from unisono.store.client.remote.channel import Channel, Roster, UnrelatedCluster
 from unisono.store.client.remote.requests import CLOSED
 from unisono.store.wire import messages
 from unisono.store.wire.payloads import decode_error, decode_value
@@ -96,7 +96,7 @@ class Keeper(LeaseKeeper):
         self._renewals.clear()
 
     def on_refused(self, error: Exception) -> None:
-        """Give up the locks of a client that is shut out. Other holds end at their deadlines."""
-        if isinstance(error, PermissionDenied):
+        """Give up the locks that others may get at once. Other holds end at their deadlines."""
+        if isinstance(error, PermissionDenied | UnrelatedCluster):
             for hold in [each for state in self.leases for each in state.armed]:
                 hold.lose(str(error))

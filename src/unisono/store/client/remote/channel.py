@@ -1,6 +1,6 @@
 """A connection that moves from member to member until it finds one that can commit. No I/O.
 
-`ClusterPin` keeps it with one cluster, and lets it follow that cluster's replacement.
+`ClusterPin` keeps it with one cluster, and lets it follow only a recovery of that cluster.
 """
 
 from __future__ import annotations
@@ -29,6 +29,10 @@ SEARCH_SECONDS: Final = 10.0
 """How long a client that finds only another cluster waits for its own before calls fail."""
 
 
+class UnrelatedCluster(ConfigError):
+    """A member's cluster has none of the data of the client's own, and knows none of its locks."""
+
+
 class ClusterPin:
     """What the members that have served a client have said about their cluster."""
 
@@ -37,12 +41,8 @@ class ClusterPin:
         self._namespace = namespace
         self._name: str | None = None
         self._own: Status | None = None
-        self._witnesses: set[str] = set()
-        """The addresses at which the client has found its cluster."""
 
-    def admit(
-        self, address: str, status: Status, now: float, *, is_last_resort: bool
-    ) -> Exception | None:
+    def admit(self, status: Status, now: float, *, is_last_resort: bool) -> Exception | None:
         """Return why a member is the wrong one, or else record its cluster.
 
         `is_last_resort` says that all other members have been tried in vain.
@@ -54,13 +54,12 @@ class ClusterPin:
         if (own := self._own) and own.cluster != status.cluster:
             ids = f"ID {status.cluster.hex()}, not {own.cluster.hex()}"
             problem = f"the member belongs to another cluster ({ids})"
-            if objection := self._check_successor(address, status, own):
+            if refusal := _check_successor(status, own, problem):
                 self.gives_up_at = min(self.gives_up_at, now + SEARCH_SECONDS)
-                return ConfigError(f"{problem}, {objection}: connect again to use that cluster")
+                return refusal
             if not is_last_resort:
                 return OSError(problem)
         self._own, self.gives_up_at = status, inf
-        self._witnesses.add(address)
         return None
 
     def _check_names(self, name: str, namespace: str) -> str:
@@ -71,19 +70,23 @@ class ClusterPin:
         self._name, self._namespace = name, namespace
         return ""
 
-    def _check_successor(self, address: str, other: Status, own: Status) -> str:
-        """Return why another cluster cannot replace the client's own, or an empty string.
 
-        One that was created empty is told from an unrelated one by appearing at a known address.
-        """
-        if other.cluster == own.predecessor:
-            return "from which this client's cluster was created"
-        is_related = other.predecessor in {own.cluster, own.predecessor} - {b""}
-        if not (is_related or address in self._witnesses):
-            return "which is unrelated"
-        if other.voters < own.voters and (other.is_restored or not is_related):
-            return "which has fewer voters and may be a drill"
-        return ""
+def _check_successor(other: Status, own: Status, problem: str) -> ConfigError | None:
+    """Return why another cluster cannot replace the client's own, unless it is a recovery of it.
+
+    A known address proves nothing: members that start on empty directories have the same ones.
+    """
+    remedy = "restart this program, or call connect() again, to use that cluster"
+    if other.cluster == own.predecessor:
+        return ConfigError(f"{problem}, from which this client's cluster was created: {remedy}")
+    if other.predecessor not in {own.cluster, own.predecessor} - {b""}:
+        return UnrelatedCluster(
+            f"{problem}, which is unrelated and lacks this client's data: give the members their "
+            f"data directories back, restore a backup, or else {remedy}"
+        )
+    if other.voters < own.voters and other.is_restored:
+        return ConfigError(f"{problem}, which has fewer voters and may be a drill: {remedy}")
+    return None
 
 
 TICK_SECONDS: Final = 0.25
@@ -198,7 +201,7 @@ class Roster:
         """Return why a member is the wrong one, or else record its cluster."""
         is_last_resort = {*channel.problems, channel.target}.issuperset(self.list_targets())
         address, now = channel.target.address, self.host.clock()
-        error = self.pin.admit(address, status, now, is_last_resort=is_last_resort)
+        error = self.pin.admit(status, now, is_last_resort=is_last_resort)
         if not error:
             self._first_node = self._first_node or status.node_id
             self._has_met_several |= status.node_id != self._first_node

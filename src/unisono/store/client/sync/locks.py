@@ -52,11 +52,11 @@ from unisono.store.wire.values import encode_value
 KIND: Final = "locks"
 LOG: Final = logging.getLogger("unisono")
 _FORGOTTEN: Final = (
-    "the cluster has restarted without its data, so another process may already hold the lock"
+    "the cluster has been replaced by a recovery, so another process may already hold the lock"
 )
 _NO_VALUE: Final = encode_value(None)
 _resumes_at: Final[WeakKeyDictionary[Session, float]] = WeakKeyDictionary()
-"""For a session whose cluster has lost its data, when the old leases will be over."""
+"""For a session whose cluster has been replaced, when the old leases will be over."""
 _owners: Final[set[tuple[int, str, int]]] = set()
 """The lease, the name and the owner of each acquired lock, for the warning about deadlocks."""
 
