@@ -25,6 +25,8 @@ from bench.results import ROOT, first_output_line
 from tests.rigs.processes.downloads import find_redis
 from tests.rigs.processes.programs import Process, free_ports, running, wait_until
 from tests.rigs.processes.usage import cpu_seconds, resident_mb
+from unisono.cli.demo.local_cluster import end_lock_delay
+from unisono.store.wire.addresses import OWNER_SOCKET
 
 MEMBER_LOG: Final = ROOT / "build" / "applications.log"
 DATA: Final = Path("/var/tmp")  # noqa: S108  # unlike /tmp, it is normally on a disk
@@ -179,6 +181,7 @@ class Launcher:
             command += ["--serve", address]
             command += ["--data-dir", self._directory / peer]
             members.append(self._start(command, self._source, errors=log.fileno()))
+        end_lock_delay(self._directory / peers[0] / OWNER_SOCKET)
         credentials = self.issue_credentials(served[0]) if tls else None
         return Servers(members, served, self._source, credentials)
 

@@ -53,6 +53,7 @@ async def member(**options: Any) -> AsyncIterator[Store]:
     """Run an embedded member."""
     async with unisono.embedded("applications", **options) as cluster:
         store = await _open_objects(cluster)
+        await cluster.admin.end_lock_delay()
         await cluster.barrier("start", len(options["peers"])).wait()
         yield store
 

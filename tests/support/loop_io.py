@@ -111,6 +111,7 @@ async def use_embedded(directory: Path, me: str, peers: list[str]) -> None:
     options = {"peers": peers, "listen": me, "key_file": directory / "key"}
     async with unisono.embedded("io", data_dir=directory / me, **options) as node:
         await node.ready()
+        await node.admin.end_lock_delay()
         items = await node.open("items", unisono.Dict)
         tally = await node.open("tally", unisono.Counter)
         async with node.lock("lock"):

@@ -18,7 +18,7 @@ from tests.rigs.namespaces.conf import CONF_PATH
 from tests.rigs.namespaces.cpg_client import build
 from tests.rigs.namespaces.ring import MakeLab, RingLab
 from tests.sam.trees import Tree, wait_until
-from unisono.cli.demo.local_cluster import make_key
+from unisono.cli.demo.local_cluster import end_lock_delay, make_key
 
 pytestmark = pytest.mark.skipif(
     not Path("/usr/include/corosync/sam.h").exists(), reason="not installed: libsam-dev"
@@ -113,7 +113,6 @@ def wait_until_blocked_on_quorum(lab: RingLab) -> None:
 
 PROGRAM = """
 import os, subprocess
-from unisono.cli.demo.local_cluster import make_key
 from unisono import sam
 keys = ["corosync-cmapctl", f"resources.process.{os.getpid()}."]
 print(sam.Supervisor(keys, quorum=True, publish=True, interval=2).run(), flush=True)
@@ -209,6 +208,7 @@ def test_partitioned_holder_stops_before_the_lock_moves(
             stack.enter_context(process)
             stack.callback(process.kill)
             hosts[process.pid] = n
+        end_lock_delay(tmp_path / "1.sock")
         first = hosts[tree.wait_for_runs(1).supervisor]
         lab.network.partition(first)
         assert hosts[tree.wait_for_runs(2).supervisor] != first

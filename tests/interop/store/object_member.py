@@ -13,6 +13,7 @@ import unisono
 async def main(members: int, additions: int, data_dir: str) -> None:
     async with unisono.embedded("daemon:", data_dir=data_dir, insecure=True) as cluster:
         await cluster.ready()
+        await cluster.admin.end_lock_delay()
         counter = await cluster.open("counter", unisono.Counter)
         await asyncio.gather(*(counter.add(1) for _ in range(additions)))
         async with cluster.lock("one at a time") as lock:

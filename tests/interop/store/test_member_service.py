@@ -75,6 +75,8 @@ def test_enabling_the_service_gives_the_cluster_one_store(make_lab: MakeLab, kin
 
         for n in (2, 3):
             stack.enter_context(run_service(lab, n))
+        ending = lab.run(1, LOCK[0], "admin", "end-lock-delay", "--yes", "--url", f"unix:{SOCKET}")
+        assert ending.returncode == 0, ending
         assert lab.run(3, *LOCK, "--timeout=50", "--", "true").returncode == 0
         with spawn(lab, 1, *LOCK, "--", "sh", "-c", "touch /run/held; exec sleep 600"):
             wait_until(lab.network.host(1).path("/run/held").exists)

@@ -158,6 +158,7 @@ def test_tutorial_works_while_an_application_runs(tmp_path: Path) -> None:
             hosts["one"].run(f"{command}; read -u 5 && echo $REPLY || cat app.log", expected)
 
         follow(read_section("deploy-the-store.md", "Run a cluster"), hosts)
+        hosts["one"].run("unisono admin end-lock-delay --yes")
         follow(read_section("deploy-the-store.md", "Connect an application"), hosts)
         expect_from_application('exec 5< <(python -c "$APPLICATION" 2> app.log)', "locked")
         follow(read_section("deploy-the-store.md", "Restart without downtime"), hosts)

@@ -78,6 +78,7 @@ class Reader:
             wait_until(self._is_serving, log=self._log)
         elif command.startswith("export UNISONO_URL"):
             wait_until(lambda: "present" in self.run("unisono status"), log=self._log, pause=0.2)
+            self.run("unisono admin end-lock-delay --yes &> /dev/null")
 
     def _finds_primary(self, command: str) -> bool:
         """Return True if the command has selected the process that `status` calls the primary."""

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.system.examples.program import SECONDS_MAX, Program
-from unisono.cli.demo.local_cluster import free_network
+from unisono.cli.demo.local_cluster import end_lock_delay, free_network
 
 
 @contextmanager
@@ -73,6 +73,7 @@ def test_job_scheduler_runs_each_interval_once(tmp_path: Path) -> None:
     with start("job_scheduler.py", tmp_path, "--every", "0.2", "./missing") as programs:
         for program in programs:
             program.expect("ready")
+        end_lock_delay(next(tmp_path.glob("*/owner.sock")))
         running = {
             program.process.stdout: program for program in programs if program.process.stdout
         }
