@@ -43,6 +43,8 @@ class Client:
 class FakeDaemon:
     """A daemon that listens on `directory`/unisono.sock. It can be killed and started again."""
 
+    other_nodes: tuple[int, ...] = ()
+
     def __init__(self, directory: Path, *, node_id: int = 1, distinct_pids: bool = False) -> None:
         self.path = directory / "unisono.sock"
         self.node_id = NodeId(node_id)
@@ -169,7 +171,11 @@ class FakeDaemon:
                     self._remove_member(client, Reason.LEAVE, to=[client])
             case stream_protocol.Query(request, stream_protocol.QueryType.STATUS, _):
                 status = json.dumps(
-                    {"node_id": self.node_id, "clients": len(self.clients), "nodes": [self.node_id]}
+                    {
+                        "node_id": self.node_id,
+                        "clients": len(self.clients),
+                        "nodes": [self.node_id, *self.other_nodes],
+                    }
                 )
                 client.send(stream_protocol.encode_answer(request, status.encode()))
             case stream_protocol.Query(request, stream_protocol.QueryType.MEMBERS, name):

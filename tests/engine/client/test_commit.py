@@ -131,6 +131,23 @@ async def test_unsent_commit_raises_the_errors_of_send(daemon: FakeDaemon) -> No
                 await group.commit(b"too late")
 
 
+async def test_daemon_without_a_quorum_provider_is_refused_unless_it_is_alone(
+    daemon: FakeDaemon,
+) -> None:
+    async with connect(daemon, reconnect=True) as node, node.group("g") as group:
+        await group.commit(b"alone")
+        await daemon.die()
+        daemon.other_nodes = (2, 3)
+        await daemon.start()
+        while not isinstance(await group.next(timeout=60), Gap):
+            pass
+        with pytest.raises(UsageError, match="no quorum provider"):
+            await group.commit(b"refused")
+        await group.send(b"sent")
+        await until(lambda: b"sent" in daemon.messages)
+        assert b"refused" not in daemon.messages
+
+
 async def test_close_fails_pending_commit(daemon: FakeDaemon) -> None:
     async with connect(daemon) as node:
         group = node.group("g")

@@ -16,6 +16,7 @@ from unisono import Message, Ring, View
 from unisono._base.errors import ClusterError, CommitUnknown, ConnectionLost, CsError
 from unisono._base.ids import ClientId, NodeId, Pid, RingId, RingSeq
 from unisono._base.limits import MESSAGE_BYTES_MAX
+from unisono.engine.ipc_interface import Service
 from unisono.engine.values import GroupMember, Reason
 from unisono.engine.wire.ipc import cpg
 
@@ -23,7 +24,7 @@ from unisono.engine.wire.ipc import cpg
 @pytest.fixture(params=["shm", "socket"])
 async def server(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[LocalCpg]:
     handler = LocalCpg(frozenset([0]), pause_every=20)
-    make_servers(handler, request.param, tmp_path)
+    make_servers(handler, request.param, tmp_path, (Service.CPG, Service.CFG, Service.QUORUM))
     yield handler
     for server in handler.servers.values():
         server.close()
@@ -77,8 +78,14 @@ async def test_commit_is_unknown_across_ring_change(
         monkeypatch.setattr(server, "multicast", break_ring)
         with pytest.raises(CommitUnknown, match="the ring changed"):
             await group.commit(b"write")
+        commit = asyncio.create_task(group.commit(b"uncounted"))
+        assert await messages(group, 2) == [b"write", b"uncounted"]
+        server.count_votes(RingId(NodeId(7), RingSeq(8)), quorate=False)
+        with pytest.raises(CommitUnknown, match="without quorum"):
+            await commit
+        server.count_votes(RingId(NodeId(7), RingSeq(8)), quorate=True)
         await group.commit(b"again")
-        assert await messages(group, 2) == [b"write", b"again"]
+        assert await messages(group, 1) == [b"again"]
 
 
 async def test_flow_control_preserves_order(server: LocalCpg, tmp_path: Path) -> None:

@@ -26,7 +26,7 @@ from unisono.engine.ipc.qb import QbServer
 from unisono.engine.ipc.server import Clients
 from unisono.engine.ipc.shm import ShmConnection
 from unisono.engine.ipc_interface import ClientConnected, ClientDisconnected, ClientRequest, Service
-from unisono.engine.wire.ipc import cfg, cpg, qb
+from unisono.engine.wire.ipc import cfg, cpg, qb, quorum
 from unisono.engine.wire.ipc.qb import RING_HEADER_BYTES
 
 NODE = NodeId(7)
@@ -101,6 +101,8 @@ class LocalCpg:
     def serve(self, client: ClientId, message: memoryview) -> None:
         if self.services[client] is Service.CPG:
             self.serve_cpg(client, message)
+        elif self.services[client] is Service.QUORUM:
+            self.serve_quorum(client, message)
         else:
             self.serve_cfg(client, message)
 
@@ -110,6 +112,23 @@ class LocalCpg:
     def notify(self, client: ClientId, pieces: list[bytes | bytearray | memoryview]) -> None:
         self.clients.notify(client, pieces)
         asyncio.get_running_loop().call_soon(self.clients.flush)
+
+    # -- Quorum ----------------------------------------------------------------------------------
+
+    def serve_quorum(self, client: ClientId, message: memoryview) -> None:
+        match qb.message_id(message):
+            case quorum.Request.GETTYPE:
+                self.reply(client, quorum.encode_gettype_reply(quorum.TYPE_SET))
+            case quorum.Request.TRACKSTART:
+                self.count_votes(RING, quorate=True)
+                self.reply(client, qb.encode_status(quorum.Response.TRACKSTART, CsError.OK))
+            case _:
+                self.reply(client, quorum.encode_getquorate_reply(True))
+
+    def count_votes(self, ring: RingId, *, quorate: bool) -> None:
+        for client, service in self.services.items():
+            if service is Service.QUORUM:
+                self.notify(client, [quorum.encode_notification(quorate, ring.seq, [NODE])])
 
     # -- CFG -------------------------------------------------------------------------------------
 
@@ -237,9 +256,15 @@ class LocalCpg:
                 self.reply(client, qb.encode_status(0, CsError.INVALID_PARAM))
 
 
-def make_servers(handler: LocalCpg, kind: str, instance: Path | None = None, **limits: Any) -> None:
-    """Start CPG and CFG servers for `handler` in the running loop."""
-    for service in (Service.CPG, Service.CFG):
+def make_servers(
+    handler: LocalCpg,
+    kind: str,
+    instance: Path | None = None,
+    services: tuple[Service, ...] = (Service.CPG, Service.CFG),
+    **limits: Any,
+) -> None:
+    """Start the servers of `services` for `handler` in the running loop."""
+    for service in services:
         name = service.name.lower()
         endpoint = default_endpoint(name) if instance is None else instance_endpoint(instance, name)
         server = QbServer(

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.interop.engine.rings import assert_same
-from tests.rigs.namespaces.ring import MakeLab
+from tests.rigs.namespaces.ring import CONF_PATH, MakeLab
 
 PY_NODE = str(Path(__file__).with_name("py_node.py"))
 
@@ -42,3 +42,48 @@ def test_python_and_libcpg_clients_deliver_same_order(
     lab.send(2, 1_000_000)
     lab.finish()
     assert_same(lab.mark("end"), 1007 * len(kinds))
+
+
+COMMIT = """
+import asyncio, unisono
+from unisono import blocking
+
+def commit_blocking():
+    with blocking.connect("daemon:", protocol="qb") as cluster, cluster.group("orders") as group:
+        group.commit(b"order")
+
+async def commit():
+    async with unisono.connect("daemon:") as cluster, cluster.group("orders") as group:
+        await group.commit(b"order")
+
+for call in (commit_blocking, lambda: asyncio.run(commit())):
+    try:
+        call()
+        print("committed")
+    except unisono.UnisonoError as error:
+        print(type(error).__name__)
+"""
+
+
+@pytest.mark.parametrize("kinds", ["ccc", pytest.param("uuu", marks=pytest.mark.slow)])
+def test_only_the_quorate_side_commits(make_lab: MakeLab, kinds: str) -> None:
+    lab = make_lab(kinds)
+    lab.form()
+    lab.network.partition(1)
+    lab.wait_views([1])
+    lab.wait_views([2, 3])
+    outcomes = [lab.run(n, sys.executable, "-c", COMMIT).stdout.split() for n in (1, 2)]
+    assert outcomes == [2 * ["CommitUnknown"], 2 * ["committed"]]
+
+
+@pytest.mark.parametrize(("kinds", "outcome"), [("cu", "UsageError"), ("c", "committed")])
+def test_only_a_single_node_commits_without_a_quorum_provider(
+    make_lab: MakeLab, kinds: str, outcome: str
+) -> None:
+    lab = make_lab(kinds)
+    for n in lab.nodes:
+        path = lab.network.host(n).path(CONF_PATH)
+        path.write_text(path.read_text().replace("provider: corosync_votequorum", ""))
+    lab.form()
+    for n in lab.nodes:
+        assert lab.run(n, sys.executable, "-c", COMMIT).stdout.split() == 2 * [outcome]

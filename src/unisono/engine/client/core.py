@@ -58,6 +58,10 @@ PARTIAL_MESSAGE_BYTES_MAX: Final = 64 * MIB
 """The largest message reassembled from fragments. libcpg itself imposes no limit on senders."""
 PARTIAL_SENDERS_MAX: Final = 128
 """The maximum number of messages being reassembled at once: one per CPG group member."""
+NO_QUORUM_PROVIDER: Final = (
+    "cannot commit, because the daemon has no quorum provider and calls every partition quorate: "
+    "set quorum.provider to corosync_votequorum, and restart the daemons"
+)
 _ENTRY_BYTES: Final = 64
 """The overhead that each inbox entry adds to its payload size for flow control."""
 
@@ -134,6 +138,7 @@ class Core(ABC):
         "inbox",
         "incompatible_daemon",
         "is_inherited",
+        "lacks_quorum_provider",
         "lost",
         "me",
         "members",
@@ -159,6 +164,8 @@ class Core(ABC):
         """The reason why the connection ended, valid in state LOST."""
         self.is_inherited = False
         """Whether the connection was inherited from the parent process through fork()."""
+        self.lacks_quorum_provider = False
+        """Whether the daemon calls every partition quorate, and is not the only configured node."""
         self.version = 0
         """A counter that increases whenever input has been processed or the connection fails."""
         self.dropped_batches = 0
@@ -223,8 +230,14 @@ class Core(ABC):
 
     def commit(self, data: Buffer) -> tuple[AddResult, Commit]:
         """Queue a message for safe delivery, like `add`, and start tracking its outcome."""
+        self.check_quorum_provider()
         added = self.add(data, True)
         return added, self.commits.watch(self._queued_count())
+
+    def check_quorum_provider(self) -> None:
+        """Raise UsageError if both sides of a partition could commit."""
+        if self.lacks_quorum_provider and self.state is not State.LOST:  # a restart may add one
+            raise UsageError(NO_QUORUM_PROVIDER)
 
     @abstractmethod
     def add_many(self, payloads: Sequence[Buffer], start: int, safe: bool = False) -> int:

@@ -11,6 +11,8 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import ClusterError, CsError, UsageError, WireError
+from unisono.engine.client.cmap_client import read_node_list
+from unisono.engine.client.core import NO_QUORUM_PROVIDER
 from unisono.engine.client.service import Service
 from unisono.engine.wire.ipc import qb, quorum
 
@@ -177,3 +179,23 @@ class QuorumWatch:
         finally:
             loop.remove_reader(events)
             loop.remove_reader(liveness)
+
+
+def open_for_commits(instance: Path | None) -> QuorumWatch:
+    """Return an open watch on a daemon whose quorum a commit can rely on. The call blocks.
+
+    Raises:
+        ClusterError: With code TRY_AGAIN, if the daemon cannot answer yet.
+        UsageError: If it has no quorum provider.
+    """
+    watch = QuorumWatch(instance)
+    watch.open()
+    try:
+        if not watch.is_open:
+            raise ClusterError(CsError.TRY_AGAIN)
+        if not watch.has_provider and len(read_node_list(instance)) != 1:
+            raise UsageError(NO_QUORUM_PROVIDER)
+    except BaseException:
+        watch.close()
+        raise
+    return watch

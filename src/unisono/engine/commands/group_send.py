@@ -75,6 +75,7 @@ def read_lines() -> Iterator[list[bytes]]:
 
 def _send(group: Group, batches: Iterator[list[bytes]]) -> None:
     """Send the batches. Delivery is ordered, so committing the last message commits its batch."""
+    group._prepare_commit()  # a refusal must come before the first message
     receiver = threading.Thread(target=_discard, args=[group], daemon=True)
     receiver.start()
     for *lines, last in batches:

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import ContextVar
-from typing import Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 
 from unisono._base.errors import ClusterTimeout, ConnectionLost, WireError
 from unisono._base.ids import Buffer
@@ -37,7 +37,7 @@ from unisono.engine.client.core import (
 from unisono.engine.client.cpg import CpgCore
 from unisono.engine.client.discovery import connect_stream
 
-__all__ = ["Connection", "Lock", "now", "open_qb", "open_stream", "sleep"]
+__all__ = ["Connection", "Lock", "now", "open_blocking", "open_qb", "open_stream", "sleep"]
 
 Lock = asyncio.Lock
 _T = TypeVar("_T")
@@ -284,18 +284,25 @@ async def open_qb(endpoint: Endpoint, deadline: float) -> Connection:
     if connect is not None:
         return await connect(endpoint)
     timeout = max(deadline - now(), 0.001)
+    return QbConnection(
+        await open_blocking(lambda: qb_client.connect(endpoint, timeout_seconds=timeout))
+    )
+
+
+async def open_blocking(connect: Callable[[], _T]) -> _T:
+    """Call `connect` in a temporary thread, and close its result if the caller is cancelled."""
     executor = ThreadPoolExecutor(1, "unisono-connect")
-    attempt = executor.submit(qb_client.connect, endpoint, timeout_seconds=timeout)
+    attempt = executor.submit(connect)
     executor.shutdown(wait=False)
     try:
-        return QbConnection(await asyncio.wrap_future(attempt))
+        return await asyncio.wrap_future(attempt)
     except asyncio.CancelledError:
         attempt.add_done_callback(_discard)
         raise
 
 
-def _discard(attempt: Future[qb_client.QbClient]) -> None:
-    """Close the connection that a cancelled `open_qb` has produced."""
+def _discard(attempt: Future[Any]) -> None:
+    """Close the connection that a cancelled `open_blocking` has produced."""
     if not attempt.cancelled():
         with suppress(Exception):
             attempt.result().close()

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import json
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from itertools import count, repeat
+from pathlib import Path
 from types import TracebackType
-from typing import Final, Protocol, Self
+from typing import TYPE_CHECKING, Final, Protocol, Self
 from weakref import WeakSet
 
 from unisono._base.durations import to_seconds
@@ -21,13 +23,15 @@ from unisono._base.errors import (
     ConnectionLost,
     CsError,
     UsageError,
+    explain_uncertain_commit,
 )
 from unisono._base.ids import Buffer, RingId
+from unisono._base.inline_calls import run_inline
 from unisono._os import forks
-from unisono.engine.client.aio.backend import Connection, Lock, now
+from unisono.engine.client.aio.backend import Connection, Lock, now, open_blocking
 from unisono.engine.client.aio.relay import RelayChannel  # only with an event loop
-from unisono.engine.client.aio.retry import retry
-from unisono.engine.client.aio.session import retry_while_busy
+from unisono.engine.client.aio.retry import is_try_again, retry
+from unisono.engine.client.aio.session import query_once, retry_while_busy
 from unisono.engine.client.aio.stream import DatagramReceiver  # only with an event loop
 from unisono.engine.client.core import AddResult, Commit, State
 from unisono.engine.values import (
@@ -40,6 +44,9 @@ from unisono.engine.values import (
     Ring,
     TransitionalMessage,
 )
+
+if TYPE_CHECKING:
+    from unisono.engine.client.quorum_watch import QuorumWatch
 
 _TRANSIENT_ERRORS: Final = frozenset(
     {
@@ -68,6 +75,7 @@ _PROBE_NUMBERS: Final = count(1)
 class GroupOwner(Protocol):
     """The part of `Node` that its groups use."""
 
+    _directory: Path | None
     _timeout: float
     _reconnect: bool
     _groups: WeakSet[Group]
@@ -262,8 +270,8 @@ class Group:
         is not necessary to receive events in the meantime, unless 4 MiB of them are unread.
         Concurrent commits from several tasks are faster than sequential ones.
 
-        Over libqb, a commit costs two extra messages and cannot take quorum into account. With
-        Corosync, it can fail to notice a message that is lost twice at an unfortunate moment.
+        Over libqb, a commit costs two extra messages. With Corosync, it can fail to notice a
+        message that is lost twice at an unfortunate moment.
 
         If the task is cancelled, the message may still be delivered.
 
@@ -273,9 +281,10 @@ class Group:
         Raises:
             CommitUnknown: If the message may or may not have been delivered.
             ClusterError: For the same reasons as `send`. The message has not been sent.
-            UsageError: If the group is not joined.
+            UsageError: If the group is not joined, or the daemon has no quorum provider although it
+                is not the only configured node. The message has not been sent.
         """
-        ring = await self._current_ring()
+        probe, ring = await self._prepare_commit()
         connection, added, commit = await self._add_commit(data)
         try:
             if added is AddResult.FULL or (
@@ -283,24 +292,22 @@ class Group:
             ):
                 await connection.flush()
             await connection.wait_for_commit(commit)
-            uncertainty = commit.uncertainty or (
-                REASON_RING_CHANGED if await self._current_ring() != ring else ""
-            )
+            uncertainty = commit.uncertainty or (await probe.confirm(ring) if probe else "")
         except ClusterError as reason:
             raise CommitUnknown(str(reason)) from reason
         if uncertainty:
             raise CommitUnknown(uncertainty)
 
-    async def _current_ring(self) -> RingId | None:
-        """Return the current ring ID over libqb, or None if the protocol makes it unnecessary."""
+    async def _prepare_commit(self) -> tuple[RingProbe | None, RingId | None]:
+        """Refuse a daemon without a quorum provider. Over libqb, return the probe and the ring."""
         if (connection := self._connection) is None:
-            return None
+            return None, None
         _check_process(connection)
         if connection.core.reports_transitional_delivery:
-            return None
-        if self._ring_probe is None:
-            self._ring_probe = RingProbe(self._node)
-        return await self._ring_probe.current_ring()
+            connection.core.check_quorum_provider()
+            return None, None
+        probe = self._ring_probe = self._ring_probe or RingProbe(self._node)
+        return probe, await probe.prepare()
 
     async def _add_commit(self, data: Buffer) -> tuple[Connection, AddResult, Commit]:
         while True:
@@ -482,6 +489,11 @@ class Group:
         connection = await self._node._open_connection(deadline)
         core = connection.core
         try:
+            # Replicas count their own majority, and a simulated ring always has a provider.
+            if core.reports_transitional_delivery and not (self._is_replica or run_inline.get()):
+                response = await query_once(connection, lambda x: x.request_status(), deadline)
+                status = json.loads(response.body)
+                core.lacks_quorum_provider = "votes" not in status and len(status["nodes"]) != 1
             await retry_while_busy(
                 connection,
                 lambda: core.join(self._name, rings=self._rings, is_replica=self._is_replica),
@@ -527,19 +539,61 @@ class Group:
 
 
 class RingProbe:
-    """Detects ring changes over libqb, which does not report transitional delivery.
+    """Detects ring changes and a lack of quorum over libqb, whose groups report neither.
 
     The probe sends a message to a private single-member group and notes the ring on which it was
-    ordered. Anything ordered between two probes on the same ring was ordered on that ring too.
+    ordered. Anything ordered between two probes on the same ring was ordered on that ring too. The
+    quorum service then says whether that ring is quorate.
     """
 
-    __slots__ = ("_group", "_is_joined", "_lock", "_ring")
+    __slots__ = ("_group", "_is_joined", "_lock", "_node", "_quorum", "_ring")
 
     def __init__(self, node: GroupOwner) -> None:
         self._group = Group(node, b"unisono/commit/%d" % next(_PROBE_NUMBERS), rings=True)
         self._is_joined = False
         self._ring: RingId | None = None
         self._lock = Lock()
+        self._node = node
+        self._quorum: QuorumWatch | None = None
+
+    async def prepare(self) -> RingId | None:
+        """Return the current ring. Raises UsageError if the daemon has no quorum provider."""
+        from unisono.engine.client.quorum_watch import open_for_commits  # lazy: only over libqb
+
+        ring = await self.current_ring()
+        async with self._lock:
+            if self._quorum is not None:
+                self._quorum.read()  # this notices that the daemon has been restarted
+            if self._quorum is None or not self._quorum.is_open:
+                attempt = partial(open_blocking, partial(open_for_commits, self._node._directory))
+                self._quorum = await retry(attempt, is_try_again, now() + self._node._timeout)
+                if self._group._connection is None:  # it was closed in the meantime
+                    self._quorum.close()
+        return ring
+
+    async def confirm(self, ring: RingId | None) -> str:
+        """Return why a message that was sent after `prepare` may not be committed, or ""."""
+        if ring is None or await self.current_ring() != ring:
+            return REASON_RING_CHANGED
+        return await retry(
+            partial(self._read_quorum, ring), is_try_again, now() + self._node._timeout
+        )
+
+    async def _read_quorum(self, ring: RingId) -> str:
+        async with self._lock:
+            quorum = self._quorum
+            assert quorum is not None
+            quorum.read()
+            if (latest := quorum.latest) is None and not quorum.is_open:
+                raise ConnectionLost("the connection to the daemon's quorum service was lost")
+        if not quorum.has_provider:
+            return ""
+        # A new ring can deliver messages before its votes are counted. The old count says nothing.
+        if latest is None or latest.ring_seq < ring.seq:
+            raise ClusterError(CsError.TRY_AGAIN, "the daemon has not counted the ring's votes")
+        return explain_uncertain_commit(
+            transitional=latest.ring_seq > ring.seq, quorate=latest.quorate
+        )
 
     async def current_ring(self) -> RingId | None:
         """Return the ring on which a message sent now is ordered. Joins the group on first use."""
@@ -560,8 +614,10 @@ class RingProbe:
                         pass
 
     def close(self) -> None:
-        """Close the private group."""
+        """Close the private group and the connection to the quorum service."""
         self._group.close()
+        if self._quorum is not None:
+            self._quorum.close()
 
 
 def _check_process(connection: Connection) -> None:

@@ -4,10 +4,17 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from unisono._base.errors import ClusterError, ConnectionLost, CsError
+from unisono._base.errors import ClusterError, ConnectionLost, CsError, error_from_code
 from unisono.engine.client.aio.backend import Connection, open_qb, open_stream
 from unisono.engine.client.aio.retry import retry
-from unisono.engine.client.core import State, rejection_error, version_error
+from unisono.engine.client.core import (
+    Core,
+    Response,
+    State,
+    cs_error,
+    rejection_error,
+    version_error,
+)
 from unisono.engine.client.discovery import Protocol, libqb_endpoint, stream_endpoint
 
 _BUSY: Final = (CsError.TRY_AGAIN, CsError.BUSY)
@@ -92,3 +99,21 @@ async def retry_while_busy(
         await wait_until(connection, done, deadline)
 
     await retry(attempt, _is_busy, deadline)
+
+
+async def query_once(
+    connection: Connection, query: Callable[[Core], int], deadline: float
+) -> Response:
+    """Send a query and return its response. Raises ClusterError."""
+    core = connection.core
+    core.check()
+    request_id = connection.run_locked(lambda: query(core), deadline)
+    try:
+        await connection.flush(deadline)
+        await wait_until(connection, lambda: core.has_response(request_id), deadline)
+    finally:
+        response = core.pop_response(request_id)
+    assert response is not None
+    if response.error != CsError.OK:
+        raise error_from_code(cs_error(response.error))
+    return response

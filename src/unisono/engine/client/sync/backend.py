@@ -463,3 +463,8 @@ def open_qb(endpoint: Endpoint, deadline: float) -> Connection:
     """Open a libqb CPG connection to unisonod or Corosync."""
     timeout = max(deadline - now(), 0.001)
     return QbConnection(qb_client.connect(endpoint, timeout_seconds=timeout))
+
+
+def open_blocking(connect: Callable[[], _T]) -> _T:
+    """Call `connect`, for which an event loop would need a thread."""
+    return connect()

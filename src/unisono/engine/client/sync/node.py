@@ -10,16 +10,16 @@ from types import TracebackType
 from typing import Any, Final, Self, TypeAlias
 from weakref import WeakSet
 
-from unisono._base.errors import ConnectionLost, CsError, UsageError, WireError, error_from_code
+from unisono._base.errors import ConnectionLost, UsageError, WireError
 from unisono._base.ids import NodeId
 from unisono._os import forks
-from unisono.engine.client.core import Core, Response, cs_error
+from unisono.engine.client.core import Core, Response
 from unisono.engine.client.discovery import parse_protocol
 from unisono.engine.client.instance import find_instance
 from unisono.engine.client.sync.backend import Connection, now
 from unisono.engine.client.sync.backend import Lock as Mutex
 from unisono.engine.client.sync.group import Group
-from unisono.engine.client.sync.session import open_session, wait_until
+from unisono.engine.client.sync.session import open_session, query_once
 from unisono.engine.values import GroupMember
 
 TIMEOUT_SECONDS: Final = 15.0
@@ -197,7 +197,7 @@ class Node:
         connection = self._control_connection
         try:
             if not connection.core.is_inherited:
-                return connection, _query_once(connection, query, deadline)
+                return connection, query_once(connection, query, deadline)
         except ConnectionLost:
             if not self._reconnect:
                 raise
@@ -210,19 +210,4 @@ class Node:
                 else:  # the node was closed in the meantime
                     replacement.close()
         connection = self._control_connection
-        return connection, _query_once(connection, query, deadline)
-
-
-def _query_once(connection: Connection, query: Query, deadline: float) -> Response:
-    core = connection.core
-    core.check()
-    request_id = connection.run_locked(lambda: query(core), deadline)
-    try:
-        connection.flush(deadline)
-        wait_until(connection, lambda: core.has_response(request_id), deadline)
-    finally:
-        response = core.pop_response(request_id)
-    assert response is not None
-    if response.error != CsError.OK:
-        raise error_from_code(cs_error(response.error))
-    return response
+        return connection, query_once(connection, query, deadline)

@@ -5,8 +5,15 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from unisono._base.errors import ClusterError, ConnectionLost, CsError
-from unisono.engine.client.core import State, rejection_error, version_error
+from unisono._base.errors import ClusterError, ConnectionLost, CsError, error_from_code
+from unisono.engine.client.core import (
+    Core,
+    Response,
+    State,
+    cs_error,
+    rejection_error,
+    version_error,
+)
 from unisono.engine.client.discovery import Protocol, libqb_endpoint, stream_endpoint
 from unisono.engine.client.sync.backend import Connection, open_qb, open_stream
 from unisono.engine.client.sync.retry import retry
@@ -93,3 +100,19 @@ def retry_while_busy(
         wait_until(connection, done, deadline)
 
     retry(attempt, _is_busy, deadline)
+
+
+def query_once(connection: Connection, query: Callable[[Core], int], deadline: float) -> Response:
+    """Send a query and return its response. Raises ClusterError."""
+    core = connection.core
+    core.check()
+    request_id = connection.run_locked(lambda: query(core), deadline)
+    try:
+        connection.flush(deadline)
+        wait_until(connection, lambda: core.has_response(request_id), deadline)
+    finally:
+        response = core.pop_response(request_id)
+    assert response is not None
+    if response.error != CsError.OK:
+        raise error_from_code(cs_error(response.error))
+    return response
