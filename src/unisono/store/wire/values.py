@@ -13,6 +13,7 @@ of a dict, `1` versus `1.0`, a UTC offset, trailing zeros. Compare values after 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import fields, is_dataclass
 from enum import Enum
+from functools import cache, cached_property, lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -20,6 +21,7 @@ from msgspec import UNSET, Struct
 
 from unisono._base.errors import UsageError, WireError
 from unisono.store.limits import PLAIN_DEPTH_MAX
+from unisono.store.wire.constraints import Check, compile_check, has_constraints, is_model
 from unisono.store.wire.keys import StoredKey, decode_key, encode_key
 from unisono.store.wire.plain_values import (
     ATOMS,
@@ -47,6 +49,7 @@ else:
 _UNCHECKED_BYTES_MAX: Final = 1_024
 """The size up to which colliding keys cost no more than a fraction of a millisecond."""
 _SCALARS: Final = ATOMS | RICH_SCALARS
+_CONTAINERS: Final = dict, list, tuple, set, frozenset
 _NOT_FROM_STRINGS: Final = (bytes, bytearray, *RICH_SCALARS)
 """The types for which a writer may not pass a string instead."""
 _TEXTUAL_PACKAGES: Final = frozenset({"ipaddress", "pathlib", "pydantic", "pydantic_core"})
@@ -56,19 +59,33 @@ _TEXTUAL_PACKAGES: Final = frozenset({"ipaddress", "pathlib", "pydantic", "pydan
 class Codec:
     """The conversions for one declared type. All raise UsageError for a value that does not fit."""
 
-    __slots__ = ("decode", "decode_key", "encode", "encode_key", "is_typed")
+    __slots__ = (
+        "decode",
+        "decode_key",
+        "encode",
+        "encode_key",
+        "encode_new_key",
+        "is_constrained",
+        "is_typed",
+    )
 
     def __init__(self, type_: Any = Any) -> None:
         self.encode: Callable[[Any], bytes] = encode_value
         self.decode: Callable[[bytes], Any] = decode_value
         self.encode_key: Callable[[Any], StoredKey] = encode_key
+        self.encode_new_key = self.encode_key
+        """Encodes a key that may be stored. Others need only find one, which may be invalid."""
         self.decode_key: Callable[[StoredKey], Any] = decode_key
         self.is_typed = type_ is not Any and type_ is not object
+        self.is_constrained: Callable[[], bool] = cache(lambda: has_constraints(type_))
         if self.is_typed:
             schema = Schema(type_)
             text = str if type_ is str else None
             atom = type_ if type(type_) is type and type_ in ATOMS else None
             self.encode_key = lambda key: key if type(key) is text else _encode_key(schema, key)
+            self.encode_new_key = lambda key: (
+                key if type(key) is text else _encode_key(schema, key, is_stored=True)
+            )
             self.decode_key = lambda stored: schema.from_plain(decode_key(stored))
             self.encode = lambda x: encode_value(x if type(x) is atom else schema.to_plain(x))
             self.decode = lambda data: schema.from_plain(decode_value(data))
@@ -123,8 +140,6 @@ class Schema:
     by its methods and never imported.
     """
 
-    __slots__ = ("_name", "_type")
-
     def __init__(self, type_: Any) -> None:
         """Raise UsageError if msgspec does not support `type_`."""
         self._type = type_
@@ -134,8 +149,15 @@ class Schema:
         except (TypeError, NameError) as error:
             raise UsageError(f"cannot use {self._name} as a value type: {error}") from error
 
-    def to_plain(self, value: Any) -> Any:
-        """Return the plain form of `value`. Raises UsageError if it is not of this type."""
+    @cached_property
+    def _check(self) -> Check | None:
+        return compile_check(self._type)
+
+    def to_plain(self, value: Any, *, is_stored: bool = True) -> Any:
+        """Return the plain form of `value`. Raises UsageError if it is not of this type.
+
+        Unless it is only looked up, it must also keep all of its fields and meet all constraints.
+        """
         if type(value) is self._type and type(value) in _SCALARS:
             return value
         plain = flatten(value)
@@ -145,6 +167,8 @@ class Schema:
             )
         except (msgspec.ValidationError, UnicodeError) as error:
             raise UsageError(f"the value is not a valid {self._name}: {error}") from error
+        if is_stored:
+            self._check_write(value, parsed)
         if parsed == value:
             return plain
         # Store what readers will see, such as a list for a tuple, or compare-and-set would fail.
@@ -156,6 +180,18 @@ class Schema:
             )
         return stored
 
+    def _check_write(self, value: Any, parsed: Any) -> None:
+        if path := _find_dropped_field(value, parsed):
+            raise UsageError(
+                f"storing the value as {self._name} would drop the field `${path}`: declare a type "
+                "that has it, such as a union of tagged Structs, or convert the value first"
+            )
+        try:
+            if self._check is not None:
+                self._check(parsed)
+        except Exception as error:  # the application's validators have run
+            raise UsageError(f"the value is not a valid {self._name}: {error}") from error
+
     def from_plain(self, plain: Any) -> Any:
         """Build an instance of this type. Raises UsageError if `plain` does not fit."""
         if type(plain) is self._type and type(plain) in _SCALARS:
@@ -166,8 +202,8 @@ class Schema:
             raise UsageError(f"the stored value is not a valid {self._name}: {error}") from error
 
 
-def _encode_key(schema: Schema, value: Any) -> StoredKey:
-    key = schema.to_plain(value)
+def _encode_key(schema: Schema, value: Any, *, is_stored: bool = False) -> StoredKey:
+    key = schema.to_plain(value, is_stored=is_stored)
     try:
         hash(key)
     except TypeError:
@@ -176,11 +212,6 @@ def _encode_key(schema: Schema, value: Any) -> StoredKey:
             "stored with a dict or list: use a tuple or a NamedTuple of scalars"
         ) from None
     return encode_key(key)
-
-
-def is_model(kind: Any) -> bool:
-    """Return True if `kind` is a pydantic model class."""
-    return hasattr(kind, "model_validate") and hasattr(kind, "model_dump")
 
 
 def _build_custom(kind: Any, plain: Any) -> Any:
@@ -202,7 +233,7 @@ def flatten(value: Any, depth: int = PLAIN_DEPTH_MAX, *, in_model: bool = False)
         return to_exact_str(value)
     if isinstance(value, bytearray):
         return bytes(value)
-    if is_model(kind):
+    if _is_model_class(kind):
         dumped = value.model_dump(by_alias=False, round_trip=True, warnings=False)
         return flatten(dumped, depth, in_model=True)
     if in_model and hasattr(value, "get_secret_value"):
@@ -235,23 +266,29 @@ def _flatten_container(value: Any, depth: int, *, in_model: bool) -> Any:
 
 def _open_record(value: Any) -> Any:
     """Return the fields of a record as a container, or `value` if it is one already."""
-    kind = type(value)
-    if isinstance(value, dict | list | tuple | set | frozenset):
+    kind: Any = type(value)
+    if isinstance(value, _CONTAINERS):
         return value
     if isinstance(value, Struct):
         return _open_struct(value)
-    if is_dataclass(kind):
-        names = [each.name for each in fields(kind)]
-    elif hasattr(kind, "__attrs_attrs__"):
-        names = [each.name for each in kind.__attrs_attrs__]
-    elif isinstance(value, Mapping):
-        return value
-    else:
+    if (names := _list_attributes(kind)) is None:
+        if isinstance(value, Mapping):
+            return value
         raise UsageError(
             f"{kind.__name__} cannot be replicated: use a dataclass, a msgspec Struct, an attrs "
             "class or a pydantic model"
         )
     return {name: each for name in names if (each := getattr(value, name, UNSET)) is not UNSET}
+
+
+@lru_cache(maxsize=1_024)
+def _list_attributes(kind: Any) -> tuple[str, ...] | None:
+    """Return the names of the fields of a dataclass or an attrs class, or None for other types."""
+    if is_dataclass(kind):
+        return tuple(each.name for each in fields(kind))
+    if hasattr(kind, "__attrs_attrs__"):
+        return tuple(each.name for each in kind.__attrs_attrs__)
+    return None
 
 
 def _open_struct(value: Struct) -> dict[str, Any] | list[Any]:
@@ -262,3 +299,77 @@ def _open_struct(value: Struct) -> dict[str, Any] | list[Any]:
     if config.array_like:
         return [*items.values()]
     return {name: each for name, each in items.items() if each is not UNSET}
+
+
+# -- Dropped fields --------------------------------------------------------------------------------
+
+
+def _find_dropped_field(value: Any, parsed: Any) -> str:
+    """Return the path of a field that `value` has and readers would not get, or "".
+
+    Equality would not tell: a class can leave fields out of it, and validators may change values.
+    """
+    written, read = _open_fields(value), _open_fields(parsed)
+    if isinstance(written, dict) and isinstance(read, dict):
+        return _compare_fields(value, parsed, written, read)
+    if not isinstance(written, _CONTAINERS) or not isinstance(read, _CONTAINERS):
+        return ""
+    if isinstance(parsed, Struct) and len(written) > len(read):
+        return f"[{len(read)}]"
+    if _SCALARS.issuperset(map(type, written)):
+        return ""
+    if isinstance(written, set | frozenset) or isinstance(read, set | frozenset):
+        for each in written:  # they have no order, so any element that has its fields will do
+            if read and all(_find_dropped_field(each, other) for other in read):
+                return "[*]" + _find_dropped_field(each, next(iter(read)))
+        return ""
+    for index, (each, other) in enumerate(zip(written, read, strict=False)):
+        if type(each) not in _SCALARS and (path := _find_dropped_field(each, other)):
+            return f"[{index}]{path}"
+    return ""
+
+
+def _compare_fields(value: Any, parsed: Any, written: dict[Any, Any], read: dict[Any, Any]) -> str:
+    if not written.keys() <= read.keys():
+        if isinstance(value, Mapping) and isinstance(parsed, Mapping) and len(written) <= len(read):
+            read = dict(zip(written, read.values(), strict=False))  # the keys have been converted
+        else:
+            return "." + next(str(name) for name in written if name not in read)
+    kind = type(value)
+    if kind is not type(parsed) and is_dataclass(parsed):  # a subclass need not be a dataclass
+        for name in getattr(value, "__dict__", ()):
+            if not (name.startswith("_") or hasattr(parsed, name) or _is_cached(kind, name)):
+                return f".{name}"
+    if not _SCALARS.issuperset(map(type, written.values())):
+        for name, each in written.items():
+            if type(each) not in _SCALARS and (path := _find_dropped_field(each, read[name])):
+                return f".{name}{path}"
+    if kind is not dict and _is_model_class(kind) and written != read:
+        dumped = value.model_dump(by_alias=False, round_trip=True, warnings=False)
+        for name, each in written.items():  # the model may exclude it
+            if isinstance(dumped, dict) and name not in dumped and each != read[name]:
+                return f".{name}"
+    return ""
+
+
+def _is_cached(kind: type, name: str) -> bool:
+    return isinstance(getattr(kind, name, None), cached_property)
+
+
+def _open_fields(value: Any) -> Any:
+    """Return all fields of any record as a container, and any other value as it is."""
+    kind: Any = type(value)
+    if isinstance(value, _CONTAINERS):
+        return value
+    if isinstance(value, Struct) or _list_attributes(kind) is not None:
+        return _open_record(value)
+    if _is_model_class(kind):
+        if kind.__pydantic_root_model__:
+            return _open_fields(value.root)
+        names = kind.__pydantic_fields__
+        own = {name: each for name, each in vars(value).items() if name in names}
+        return own | (value.__pydantic_extra__ or {})
+    return dict(value) if isinstance(value, Mapping) else value
+
+
+_is_model_class: Final[Callable[[Any], bool]] = lru_cache(maxsize=1_024)(is_model)

@@ -236,7 +236,7 @@ class Dict(Generic[K, V]):
         Raises:
             LeaseLost: If `lease` has ended.
         """
-        pair = self._keys.encode_key(key), self._values.encode(value)
+        pair = self._keys.encode_new_key(key), self._values.encode(value)
         if ttl is None and lease is None and if_revision is None and not ephemeral:
             return self._session.write(self._destination, "put", pair)
         ttl_ms, number = self._encode_expiry(ttl, lease, ephemeral=ephemeral)
@@ -246,7 +246,7 @@ class Dict(Generic[K, V]):
     def update(self, items: Mapping[K, V]) -> Call[None]:
         """Atomically set all the keys and values in `items`, of which there may be 10,000."""
         check_key_count(len(items := dict(items)))
-        encode_key, encode = self._keys.encode_key, self._values.encode
+        encode_key, encode = self._keys.encode_new_key, self._values.encode
         puts = {encode_key(key): encode(value) for key, value in items.items()}
         call: Call[None] = self._write("update", puts)
         return call
@@ -285,7 +285,7 @@ class Dict(Generic[K, V]):
         for key, each in (put or {}).items():
             options = each if isinstance(each, Put) else (each, None, None, False)
             value, ttl, lease, ephemeral = options
-            puts[stored := encode_key(key)] = self._values.encode(value)
+            puts[stored := self._keys.encode_new_key(key)] = self._values.encode(value)
             if ttl is not None or lease is not None or ephemeral:
                 expiries[stored] = self._encode_expiry(ttl, lease, ephemeral=ephemeral)
         deletes = dict.fromkeys(map(encode_key, _check_collection("delete", delete)))
@@ -307,15 +307,21 @@ class Dict(Generic[K, V]):
 
         Raises:
             KeyError: If the key is missing and `create` is False.
-            UsageError: If its value is not an int.
+            UsageError: If its value is not an int, or the declared type has constraints, which the
+                members cannot check.
         """
+        if self._values.is_constrained():
+            raise UsageError(
+                "increment cannot check the constraints of the declared type: use `entry` and "
+                "`set(if_revision=...)`, or declare a plain int"
+            )
 
         def convert(total: int | None) -> int:
             if total is None:
                 raise KeyError(key)
             return total
 
-        stored, ttl_ms = self._keys.encode_key(key), None if ttl is None else _encode_ttl(ttl)
+        stored, ttl_ms = self._keys.encode_new_key(key), None if ttl is None else _encode_ttl(ttl)
         return self._write("increment", stored, amount, ttl_ms, bool(create), convert=convert)
 
     def expire(self, key: K, ttl: float | timedelta) -> Call[bool]:

@@ -33,6 +33,7 @@ class Set(Generic[K]):
         self._destination = WriteDestination("Set", encode_name(name))
         (codec,) = create_codecs(type_arguments, 1)
         self._encode, self._decode = codec.encode_key, codec.decode_key
+        self._encode_new = codec.encode_new_key
 
     def __repr__(self) -> str:
         return f"<Set {self._name!r}>"
@@ -42,7 +43,7 @@ class Set(Generic[K]):
 
         If several clients add the same element concurrently, only one gets True.
         """
-        return self._session.write(self._destination, "add", (self._encode(member),))
+        return self._session.write(self._destination, "add", (self._encode_new(member),))
 
     def discard(self, member: K) -> bool:
         """Remove `member`, and return True if it was present."""
