@@ -18,7 +18,6 @@ from unisono.replication.host import Host, create_host
 from unisono.replication.interfaces import RingUser, Store
 from unisono.replication.protocol.executor import StateMachine
 from unisono.replication.protocol.settings import ReplicaSettings
-from unisono.replication.user_state import BufferedReceiver as BufferedReceiver  # noqa: PLC0414  # for fencing
 from unisono.replication.user_state import CheckedState, Merge, State
 
 

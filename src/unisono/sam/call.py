@@ -12,6 +12,7 @@ from functools import reduce
 from importlib import import_module
 from pathlib import Path
 from runpy import run_path
+from types import MethodType
 from typing import Any, Final
 
 MAIN: Final = "__supervised__"
@@ -26,7 +27,9 @@ def locate(function: Callable[..., object]) -> str | None:
     if module == "__main__":
         spec = getattr(main, "__spec__", None)
         module, file = (spec.name, None) if spec else (None, getattr(main, "__file__", None))
-    if "<" in name or not (module or file):
+    # Importing a method by its name would lose its object.
+    is_bound = isinstance(function, MethodType) and not isinstance(function.__self__, type)
+    if "<" in name or is_bound or not (module or file):
         return None
     location = {"path": sys.path, "module": module, "file": file and str(Path(file).resolve())}
     return json.dumps({**location, "name": name})
@@ -48,7 +51,10 @@ def main() -> None:
     sys.path[:] = location["path"]
     from unisono.sam.worker import attach
 
-    _import_function(location)(attach())
+    if (result := _import_function(location)(attach())) is not None:
+        from unisono._os.callbacks import check_finished
+
+        check_finished(location["name"], result)  # or status 0 would report work that was not done
 
 
 if __name__ == "__main__":

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, Literal
 
 from unisono._base.errors import UsageError
 from unisono._base.ids import SECOND
+from unisono._os.callbacks import check_callback
 from unisono.sam import call
 from unisono.sam.driver import Driver, Program
 from unisono.sam.lease import Lease
@@ -42,7 +43,8 @@ class Supervisor:
 
     Args:
         target: A program and its arguments, or a module-level function that takes a `Worker`. If
-            the function returns, the process exits with status 0.
+            the function returns, the process exits with status 0. It cannot be an `async def`: call
+            `asyncio.run` in it instead.
         restart: When to restart: `"on-failure"` (after a non-zero exit status, a signal, a missed
             heartbeat or loss of quorum), `"always"` or `"never"`.
         interval: Maximum time between heartbeats, in seconds. None disables health checks.
@@ -58,7 +60,7 @@ class Supervisor:
         instance: The daemon's instance directory, as in `unisono.connect`.
 
     Raises:
-        UsageError: If the target cannot be found or an argument is out of range.
+        UsageError: If the target cannot be found or called, or an argument is out of range.
 
     Example:
         >>> supervisor = sam.Supervisor(["sh", "-c", "exit 0"], restart="on-failure")
@@ -162,6 +164,7 @@ class Supervisor:
 def _command(target: Sequence[str | os.PathLike[str]] | Callable[[Worker], object]) -> list[str]:
     """Return the command line that runs `target`. Raises UsageError if there is none."""
     if callable(target):
+        check_callback("target", target, 1)
         location = call.locate(target)
         if location is None:
             text = (

@@ -87,13 +87,22 @@ class Worker:
 
         Args:
             is_healthy: Called four times per `interval`. Returns a true value if all is well.
+
+        Raises:
+            UsageError: If `is_healthy` cannot be called, or is an `async def` or a generator.
         """
+        from unisono._os.callbacks import check_callback  # lazy: loads `inspect` and `logging`
+
+        check_callback("is_healthy", is_healthy, 0)
         self._check_process()
         if self.interval:
             Thread(target=self._check, args=(is_healthy,), name="unisono.sam", daemon=True).start()
 
     def _check(self, is_healthy: Callable[[], object]) -> None:
-        while is_healthy():
+        from unisono._os.callbacks import check_finished
+
+        while result := is_healthy():
+            check_finished("is_healthy", result)  # a coroutine is true, whatever it would return
             self.report()
             time.sleep(self.interval / REPORTS_PER_INTERVAL)
 

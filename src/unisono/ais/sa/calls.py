@@ -25,6 +25,7 @@ from unisono.ais.limits import (
     AIS_QUEUES_PER_GROUP_MAX,
     AIS_RETENTION_NS_MAX,
 )
+from unisono.ais.sa.callbacks import guard_callbacks
 from unisono.ais.sa.functions import CALLS, Function, service_of, standard_function
 from unisono.ais.sa.messages import Tracker
 from unisono.ais.sa.service import (
@@ -69,7 +70,7 @@ def _initialize(
     if not is_supported(name, version):
         return CsError.VERSION, None, LATEST[name]
     try:
-        service = Service(name, callbacks or {}, instance)
+        service = Service(name, guard_callbacks(callbacks), instance)
     except ClusterError as error:
         return error.code, None, LATEST[name]
     service.on_notification = partial(_on_notification, service)

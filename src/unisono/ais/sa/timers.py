@@ -17,6 +17,7 @@ from unisono._base.errors import ClusterError, CsError
 from unisono._base.ids import SECOND
 from unisono._os import forks
 from unisono._os.wall_clock import wall_time
+from unisono.ais.sa.callbacks import guard_callbacks
 from unisono.ais.sa.functions import CALLS, standard_function
 from unisono.ais.sa.service import (
     DISPATCH_ALL,
@@ -142,8 +143,12 @@ def _initialize(
     """Create a timer service and return the error code, its handle and the supported version."""
     if not is_supported("Tmr", version):
         return CsError.VERSION, None, VERSION
+    try:
+        callback = guard_callbacks(callbacks).get("saTmrTimerExpiredCallback")
+    except ClusterError as error:
+        return error.code, None, VERSION
     handle = next(_handle_numbers)
-    _services[handle] = TimerService((callbacks or {}).get("saTmrTimerExpiredCallback"))
+    _services[handle] = TimerService(callback)
     return CsError.OK, handle, VERSION
 
 

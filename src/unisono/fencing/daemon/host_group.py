@@ -68,10 +68,11 @@ from unisono.replication.events import Synced, Waiting
 from unisono.replication.host import Host, query_in_thread
 from unisono.replication.keys import GroupKeys
 from unisono.replication.protocol.log import LogEntry, ViewRecord
-from unisono.replication.replica import BufferedReceiver, create_driver
+from unisono.replication.replica import create_driver
 from unisono.replication.sealed.group import describe_exclusion
 from unisono.replication.sealed.members import Process
 from unisono.replication.takeover.sources import loop_time
+from unisono.replication.user_state import BufferedReceiver
 
 HEARTBEAT_INTERVAL_SECONDS: Final = 1.0
 """Interval between heartbeats; see `unisono.fencing.core.cluster`."""

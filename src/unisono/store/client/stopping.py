@@ -24,6 +24,6 @@ class Stopped(Exception):
 
 def check_stop(stop: StopFlag | None) -> StopFlag | None:
     """Return `stop`. Raises UsageError unless it is an event or None."""
-    if stop is not None and not hasattr(stop, "is_set"):
+    if stop is not None and (isinstance(stop, type) or not callable(getattr(stop, "is_set", None))):
         raise UsageError(f"stop must be an event, got {stop!r}")
     return stop

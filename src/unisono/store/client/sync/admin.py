@@ -22,6 +22,7 @@ from unisono._base.errors import (
     UsageError,
 )
 from unisono._base.optional import describe_missing
+from unisono._os.callbacks import guard_observer
 from unisono.store.client.fences import seconds_left
 from unisono.store.client.sync.locks import break_lock, list_locks
 from unisono.store.wire.addresses import UNIX
@@ -515,7 +516,7 @@ class Admin:
                 existing file that is not a backup.
             UsageError: Unless the member is embedded. Use `unisono admin backup` for others.
         """
-        seconds = _limit(timeout)
+        seconds, progress = _limit(timeout), guard_observer("progress", progress, 2)
         self._call_locally(
             "backup",
             (os.fspath(path),),

@@ -15,7 +15,6 @@ from datetime import timedelta
 from functools import partial
 from itertools import islice
 from math import ceil, inf
-from types import CoroutineType
 from typing import Any, Final, Generic, NoReturn, overload
 
 from unisono._base.durations import to_seconds
@@ -28,8 +27,10 @@ from unisono._base.errors import (
     UsageError,
 )
 from unisono._base.holds import Hold
+from unisono._os.callbacks import check_async_callback, check_callback, check_finished
 from unisono.store.client.entries import Enqueued, Job
 from unisono.store.client.fences import seconds_left
+from unisono.store.client.interruptions import Interruptions
 from unisono.store.client.remote.requests import CLOSED, WriteDestination, encode_name
 from unisono.store.client.stopping import STOPPED, StopFlag, Stopped, check_stop
 from unisono.store.client.sync.primitives import IS_BLOCKING, LossGuard, defer
@@ -208,7 +209,8 @@ class Queue(Generic[V]):
     ) -> None:
         """Process jobs one at a time, until the caller is stopped or interrupted.
 
-        An error that concerns only one job is logged to the logger `unisono`.
+        Whatever the handler raises fails only its job, and is logged to the logger `unisono`. That
+        includes `sys.exit`, unless a signal handler has called it.
 
         Args:
             handler: Called with each job, as if inside `reserve`.
@@ -219,17 +221,18 @@ class Queue(Generic[V]):
 
         Raises:
             PermissionDenied: If the client's credentials have been revoked.
-            UsageError: If an argument is invalid, or the connection is closed.
+            UsageError: If an argument is invalid, or the connection is closed. A handler that
+                cannot be run in this API is refused before the first job.
         """
-        if not callable(handler):
-            raise UsageError(f"handler must be a function, got {handler!r}")
+        (check_callback if IS_BLOCKING else check_async_callback)("handler", handler, 1)
+        interruptions = Interruptions()
         deadline_ms, stop = _to_deadline_ms(deadline), check_stop(stop)
         while self._consumer.find_ready((), inf, stop) and not TERMINATION.is_pending:
             with TERMINATION.postponed() if stop is None else nullcontext():
                 for job, reservation in self._consumer.request(None, deadline_ms, inf, stop):
                     try:
                         with Attempt(reservation, deadline_ms):
-                            _check_finished(handler(job))
+                            _run_handler(handler, job, interruptions)
                     except Exception:  # it concerns only this job
                         LOG.exception(
                             "Job %d of %r failed in attempt %d", job.id, self, job.attempt
@@ -431,11 +434,17 @@ def _find_reservation(job: object) -> Reservation:
     return job._reservation
 
 
-def _check_finished(result: object) -> None:
-    """Prevent the acknowledgement of a job whose handler has only created a coroutine."""
-    if isinstance(result, CoroutineType):
-        result.close()
-        raise UsageError("the handler returned a coroutine instead of running it")
+def _run_handler(
+    handler: Callable[[Job[V]], Any], job: Job[V], interruptions: Interruptions
+) -> None:
+    """Run a handler to its end. Whatever concerns only its job is raised as an `Exception`."""
+    try:
+        result = handler(job)
+        check_finished("the handler", result)
+    except BaseException as error:
+        if isinstance(error, Exception) or interruptions.include(error):
+            raise
+        raise RuntimeError(f"the handler raised {_describe_error(error)}") from error
 
 
 # -- Reservations ----------------------------------------------------------------------------------

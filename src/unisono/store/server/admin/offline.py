@@ -9,6 +9,7 @@ from typing import Any, Literal, TypeAlias, cast
 
 from unisono._base.errors import StorageError, UsageError, WireError
 from unisono._base.limits import REPLICA_GROUP_PREFIX
+from unisono._os.callbacks import guard_observer
 from unisono.replication.admin import AIS_LOG_NAME, NO_OBJECTS
 from unisono.replication.levels import LEVELS
 from unisono.replication.protocol.executor import StateMachine
@@ -55,7 +56,7 @@ def inspect_store(path: StrPath, *, progress: Progress | None = None) -> StoreRe
     Args:
         path: The data directory or backup file.
         progress: Called with the work done and the total, which is 0 while it is unknown. The
-            count starts again for each phase of the work.
+            count starts again for each phase of the work. Its exceptions are only logged.
 
     Returns:
         A report, which lists any damage to a data directory under `problems`.
@@ -64,6 +65,7 @@ def inspect_store(path: StrPath, *, progress: Progress | None = None) -> StoreRe
         StorageError: If `path` is unreadable, is neither a data directory nor a backup, or is a
             backup that is incomplete or damaged.
     """
+    progress = guard_observer("progress", progress, 2)
     return inspect_log(maintenance.read_log(Path(path), progress), progress)
 
 
@@ -98,6 +100,7 @@ def read_object(path: StrPath, name: str, *, progress: Progress | None = None) -
         StorageError: If the files are unreadable or damaged.
         UsageError: If there is no such object.
     """
+    progress = guard_observer("progress", progress, 2)
     return _replay(maintenance.read_log(Path(path), progress), progress).export(name)
 
 
@@ -115,6 +118,7 @@ def backup_store(data_dir: StrPath, path: StrPath, *, progress: Progress | None 
     Raises:
         StorageError: If the data is damaged, or `path` cannot be written or is not a backup.
     """
+    progress = guard_observer("progress", progress, 2)
     maintenance.backup(Path(data_dir), Path(path), progress)
 
 
@@ -149,6 +153,7 @@ def restore_backup(
         UsageError: If `owner` is unknown, or the directory cannot be given to that user, or not
             exactly one of `new_key` and `forget_revocations` is set.
     """
+    progress = guard_observer("progress", progress, 2)
     list_keys = partial(list_old_keys, new_key=new_key, forget_revocations=forget_revocations)
     maintenance.restore(Path(path), Path(data_dir), progress, owner=owner, list_old_keys=list_keys)
 
@@ -187,6 +192,7 @@ def force_new_cluster(
         StorageError: If the member is running, its data has a format that this release does not
             support, or its data is damaged and `salvage` is False.
     """
+    progress = guard_observer("progress", progress, 2)
     maintenance.force_new_cluster(Path(data_dir), progress, salvage=salvage)
 
 
