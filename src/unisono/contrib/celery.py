@@ -2,7 +2,6 @@
 
 from typing import TYPE_CHECKING
 
-from unisono._base.lazy import lazy_exports
 from unisono._base.optional import importing
 
 with importing("celery"):
@@ -13,6 +12,13 @@ with importing("celery"):
 if TYPE_CHECKING:
     from unisono.contrib._celery.beat import Scheduler
 else:  # a producer has no use for the scheduler, which imports much of Celery
-    __getattr__, __dir__ = lazy_exports(globals(), {"unisono.contrib._celery.beat": ("Scheduler",)})
+
+    def __getattr__(name: str) -> object:
+        if name != "Scheduler":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from unisono.contrib._celery.beat import Scheduler
+
+        return Scheduler
+
 
 __all__ = ["Backend", "Loader", "Scheduler", "Transport"]

@@ -21,7 +21,7 @@ from unisono import CommitUnknown, Entry, Unavailable, UnisonoError, blocking
 from unisono._base.optional import importing
 from unisono.contrib._common import read_snapshot, to_url
 
-with importing("patroni", "patroni"):
+with importing("patroni"):
     from click import ClickException
     from patroni import dcs
     from patroni.exceptions import DCSError, PatroniFatalException
