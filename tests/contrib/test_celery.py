@@ -238,6 +238,12 @@ def test_unknown_order_of_queues_is_refused(app: Celery) -> None:
         connection.ensure_connection(max_retries=0)
 
 
+def test_eventlet_is_refused(channel: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kombu.utils.compat._environment", "eventlet")
+    with pytest.raises(blocking.UsageError, match="use the pool gevent"):
+        consume(channel, Queue("celery"))
+
+
 def test_acknowledgements_are_sent_without_a_later_call(store: Store, channel: Any) -> None:
     for number in range(20):
         channel.Producer().publish(number, routing_key="celery")

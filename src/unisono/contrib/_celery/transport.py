@@ -36,6 +36,7 @@ from kombu.exceptions import OperationalError
 from kombu.transport import virtual
 from kombu.transport.base import to_rabbitmq_queue_arguments
 from kombu.utils import json as kombu_json
+from kombu.utils.compat import detect_environment
 from kombu.utils.encoding import bytes_to_str, str_to_bytes
 
 from unisono import blocking
@@ -255,6 +256,8 @@ class KombuChannel(virtual.Channel):
         self, queue: str, no_ack: bool, callback: Any, consumer_tag: str, **_: Any
     ) -> None:
         """Start passing the messages of a queue to `callback`, or raise why that cannot work."""
+        if detect_environment() == "eventlet":  # the client would fail later, and obscurely
+            raise blocking.UsageError("cannot consume under eventlet: use the pool gevent instead")
         if queue not in self._turns and queue not in self._subscriptions:
             if len(self._turns) >= QUEUES_PER_WAIT_MAX:
                 problem = f"cannot consume queue {queue!r}"
