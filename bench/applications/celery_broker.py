@@ -99,10 +99,12 @@ def _wait_for_lines(file: Path, count: int, patience: float) -> float:
     return time.monotonic() - start
 
 
-def deploy(stack: ExitStack, product: str, plan: Plan, *flags: str, **variables: str) -> Deployment:
+def deploy(
+    stack: ExitStack, product: str, plan: Plan, *flags: str, tree: Path = ROOT, **variables: str
+) -> Deployment:
     """Start a product's servers, and Celery on top of them."""
     directory = Path(stack.enter_context(TemporaryDirectory(dir=plan.data)))
-    launcher = Launcher(stack, directory)
+    launcher = Launcher(stack, directory, tree.resolve() / "src")
     if product != report.CURRENT:
         servers = launcher.redis_servers(plan.programs, durable=product == report.REDIS)
         return Deployment(stack, servers, [f"redis://127.0.0.1:{servers.addresses[0]}"], *flags)
@@ -139,12 +141,12 @@ def report_rates(options: argparse.Namespace) -> None:
 
 
 def report_claims(options: argparse.Namespace) -> None:
-    """Compare the rates with early and late acknowledgement, and those of another tree's client."""
+    """Compare the rates with early and late acknowledgement, and those of another tree."""
     trees = {"this tree": ROOT} | ({"baseline": options.baseline} if options.baseline else {})
     for mode, is_early in ("early", "1"), ("late", ""):
         with ExitStack() as stack:
             start = partial(deploy, stack, report.CURRENT, options.plan, BENCH_ACKS_EARLY=is_early)
-            systems = {x: start(PYTHONPATH=f"{trees[x].resolve()}/src:{ROOT}") for x in trees}
+            systems = {x: start(tree=trees[x]) for x in trees}
             for load, size in LOADS.items():
                 run = partial(Deployment.measure_rate, size=size, seconds=options.seconds)
                 runs = alternate(systems, run, options.repeats)

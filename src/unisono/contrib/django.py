@@ -243,6 +243,7 @@ class UnisonoCache(BaseCache):
 
     async def aincr(self, key: str, delta: Any = 1, version: int | None = None) -> Any:
         """Run `incr` in a thread."""
+        # BaseCache's version reads and then sets, which loses updates and resets the expiry.
         return await sync_to_async(self.incr)(key, delta, version)
 
     async def aget_many(self, keys: Iterable[str], version: int | None = None) -> Any:
