@@ -18,6 +18,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from billiard.einfo import ExceptionInfo  # type: ignore[import-untyped]  # it has no annotations
 from celery.exceptions import Ignore
 from celery.signals import task_received
 
@@ -45,12 +46,11 @@ class Claim(NamedTuple):
 
     def persist(self, task: str) -> bool:
         """Call `commit` until the store answers. Celery would drop a task after an error."""
-        is_in_doubt = False
-        while True:
+        is_won, is_in_doubt = None, False
+        while is_won is None:
             try:
                 with blocking.timeout(None):
                     is_won = self.commit()
-                break
             except blocking.UnisonoError as error:
                 is_in_doubt |= isinstance(error, blocking.CommitUnknown)
                 LOG.warning("Task %s is waiting to start: %s", task, error)
@@ -105,8 +105,6 @@ def _claim_in_child(trace: Callable[..., Any], claim: Claim | None, task: str) -
 
 def _skip(*_: Any, **__: Any) -> tuple[int, Any, float]:
     """Return the tracer's result for an ignored task, which leaves no state, event or callback."""
-    from billiard.einfo import ExceptionInfo  # a producer has no use for it
-
     try:
         raise Ignore
     except Ignore:
