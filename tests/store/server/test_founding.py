@@ -4,6 +4,7 @@ import asyncio
 import shlex
 import shutil
 import subprocess
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -40,6 +41,7 @@ def test_command_names_the_step_for_a_deliberate_new_start(tmp_path: Path) -> No
         refused = command("member", *options, tmp_path / "new")
         assert refused.returncode == EXIT_REFUSED
         assert f"{REFUSAL} {tmp_path}/old." in refused.stderr
+        assert not refused.stdout and not (tmp_path / "new").exists()
     subprocess.run(shlex.split(refused.stderr.split("`")[-2]), check=True)
     with member(*options, tmp_path / "new"), blocking.connect(address) as client:
         assert client.open("visits", blocking.Counter).add() == 1
@@ -92,6 +94,23 @@ async def test_empty_members_join_but_do_not_found_again(tmp_path: Path) -> None
         with pytest.raises(StorageError, match=REFUSAL):
             await cluster.nodes[0].ready()
         assert not (await cluster.nodes[1].admin.store_status()).is_available
+
+
+@pytest.mark.long
+def test_lock_command_does_not_blame_a_holder_during_the_delay(tmp_path: Path) -> None:
+    """The waiter's lease prolongs the delay."""
+    peers, url = unique_addresses(2), f"unix:{tmp_path}/0.sock"
+    with ExitStack() as stack:
+        for number, peer in enumerate(peers):
+            options = "--listen", peer, "--peers", *peers, "--key-file", tmp_path / "key"
+            places = f"--serve=unix:{tmp_path}/{number}.sock", f"--data-dir={tmp_path}/{number}"
+            stack.enter_context(member(*options, *places))
+        with blocking.connect(url, lease=300, timeout=60) as client:
+            client.ready()
+            with pytest.raises(unisono.Unavailable):
+                client.lock("job").acquire(timeout=1)
+        refused = command("lock", "job", "--url", url, "--no-wait", "--", "true")
+    assert refused.returncode == 1 and "end-lock-delay" in refused.stderr
 
 
 @pytest.mark.long

@@ -157,7 +157,7 @@ class Server:
         )
         member = Member(host, settings, self._keyring, self._read_blackbox)
         self._guard = FoundingGuard(member, self._explain_guess)
-        await self._guard.protect(self.addresses)
+        await self._guard.protect(self.addresses, has_peers=not spec or bool(spec.members.hosts))
         member.driver.on_vote = host.report_vote
         stack.callback(asyncio.create_task(host.send_votes()).cancel)
         try:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import shlex
-from collections.abc import AsyncGenerator, Callable, Iterable
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -21,7 +21,7 @@ from unisono._os.trusted_path import Role, check_path
 from unisono.replication.driver import LOG
 from unisono.replication.protocol.configuration import Configuration
 from unisono.replication.protocol.messages import StartView
-from unisono.replication.storage.layout import read_start
+from unisono.replication.storage.layout import LogFiles, read_start
 from unisono.store.server.member import Member
 from unisono.store.wire.addresses import parse_address
 
@@ -57,6 +57,18 @@ def _locate_records(addresses: Iterable[str]) -> list[Path]:
     return [Path(each + RECORD_SUFFIX).absolute() for each in paths]
 
 
+def _refuse(others: Mapping[Path, Record]) -> None:
+    """Raise StorageError if there are any records of other stores."""
+    for path, record in others.items():
+        origin = f" from the data directory {record.data_dir}" if record.data_dir else ""
+        raise StorageError(
+            f"the socket {path.with_suffix('')} has served another store{origin}. This one would "
+            "lack its data, and grant its locks again. Restart that member with its usual options "
+            "and data, or restore a backup. For a deliberate new start, stop the old store's "
+            f"clients and run `{shlex.join(['rm', *map(str, others)])}`"
+        )
+
+
 class FoundingGuard:
     """Stops a replica before it takes part in a founding that it must not.
 
@@ -81,26 +93,23 @@ class FoundingGuard:
     def _check_sockets(self, configuration: Configuration, *, is_empty: bool) -> None:
         """Raise StorageError unless the store is the sockets' own, a recovery, or being joined."""
         is_alone = [each.id for each in configuration.voters] == [self._core.state.member]
-        if configuration.predecessor or not (is_empty or is_alone):
-            return
-        cluster = configuration.cluster.hex()
-        if others := {path: x for path, x in self._records.items() if x.cluster != cluster}:
-            path, record = next(iter(others.items()))
-            origin = f" from the data directory {record.data_dir}" if record.data_dir else ""
-            raise StorageError(
-                f"the socket {path.with_suffix('')} has served another store{origin}. This one "
-                "would lack its data, and grant its locks again. Restart that member with its "
-                "usual options and data, or restore a backup. For a deliberate new start, stop the "
-                f"old store's clients and run `{shlex.join(['rm', *map(str, others)])}`"
-            )
+        if (is_empty or is_alone) and not configuration.predecessor:
+            cluster = configuration.cluster.hex()
+            _refuse({path: x for path, x in self._records.items() if x.cluster != cluster})
 
-    async def protect(self, addresses: Iterable[str]) -> None:
-        """Take the records of some addresses into account. Raises StorageError."""
+    async def protect(self, addresses: Iterable[str], *, has_peers: bool = True) -> None:
+        """Take the records of some addresses into account. Raises StorageError.
+
+        An empty member that has no peers can only found a store, so it is refused before it starts.
+        """
         if not (paths := _locate_records(addresses)):
             return
         self._records = await asyncio.to_thread(_read_records, paths)
+        database = LogFiles(self._member.settings.data_dir).database
         if configuration := self._core.state.executor.configuration:
             self._check_sockets(configuration, is_empty=self._has_founded)
+        elif not (has_peers or await asyncio.to_thread(os.path.lexists, database)):
+            _refuse(self._records)
 
     @asynccontextmanager
     async def recording(self, addresses: Iterable[str]) -> AsyncGenerator[None, None]:

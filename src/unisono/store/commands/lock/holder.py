@@ -181,7 +181,7 @@ class _Holder:
             self._report("unavailable", f"cannot acquire lock {options.name!r}: {reason}")
             self._status = statuses.UNAVAILABLE
         else:
-            self._report("conflict", f"lock {options.name!r} is held by another process")
+            self._report("conflict", f"lock {options.name!r} {await _explain_conflict(cluster)}")
             self._status = options.conflict_exit_code
         return None
 
@@ -226,6 +226,15 @@ class _Holder:
             return False
         is_final = self._is_stopping or self._was_interrupted or outcome.reason is Reason.GAVE_UP
         return options.restart in policies and not is_final
+
+
+async def _explain_conflict(cluster: Cluster) -> str:
+    """Return why a cluster that works has not granted a lock, as the predicate of a sentence."""
+    with suppress(UnisonoError):
+        for wait in (await cluster.admin.store_status()).waits:
+            if wait.kind == "lock-delay":
+                return f"is not available yet: {wait.text}"
+    return "is held by another process"
 
 
 def _explain(cluster: Cluster) -> str:
