@@ -189,7 +189,6 @@ def test_cache_survives_one_member_and_times_out_without_quorum() -> None:
         cluster.kill(1)
         with pytest.raises(blocking.Unavailable):
             cache_on(cluster.sockets, REQUEST_TIMEOUT=0.5, READS="linearizable").get("count")
-        # If the survivor is the primary, it could answer until its lease of 70 ms ran out.
         impatient = cache_on(cluster.sockets, REQUEST_TIMEOUT=0.5)
         with pytest.raises(blocking.Unavailable):
             impatient.get("count")
@@ -197,15 +196,25 @@ def test_cache_survives_one_member_and_times_out_without_quorum() -> None:
             impatient.set("other", 1)
 
 
-def test_cache_outlives_a_cluster_that_lost_its_data() -> None:
+def test_cache_outlives_a_restore() -> None:
     with members(1) as cluster:
         cache = cache_on(cluster.sockets)
         cache.set("old", 1)
-        cluster.wipe(0)
+        cluster.restore_empty(0)
         cluster.start(0)
         assert cache.get("old") is None
         cache.set("new", 2)
         assert cache.get("new") == 2
+
+
+def test_cache_refuses_an_unrelated_store() -> None:
+    with members(1) as cluster:
+        cache_on(cluster.sockets).set("old", 1)
+        cluster.wipe(0)
+        cluster.start(0)
+        for _ in range(2):  # Django creates an instance for each thread
+            with pytest.raises(blocking.ConfigError, match="unrelated"):
+                cache_on(cluster.sockets).get("old")
 
 
 def test_ignored_outage_grants_no_lock() -> None:

@@ -115,7 +115,7 @@ def test_renewal_in_an_emptied_store(cluster, step, has_rival):
     seen = lead(first)
 
     def empty_store(call):
-        cluster.wipe(0)
+        cluster.restore_empty(0)
         cluster.start(0)
         if has_rival:
             lead(store(cluster, "rival", ttl=9000, retry_timeout=90))

@@ -21,7 +21,7 @@ from tests.rigs.processes.members import member
 from tests.sam.trees import TIMEOUT_SECONDS, Run, Tree, lines, wait_until
 from tests.support import forked
 from unisono._base.holds import CLOCK_RATE_RATIO_MAX
-from unisono.cli.demo.local_cluster import Daemon, await_members, make_daemons
+from unisono.cli.demo.local_cluster import Daemon, await_members, end_lock_delay, make_daemons
 from unisono.cli.main import main
 from unisono.store.commands.lock.holder import KILL_MARGIN_SECONDS
 
@@ -60,11 +60,15 @@ def daemons(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Daemon]]:
 def start_member(daemons: list[Daemon], tmp_path: Path) -> Iterator[Callable[[int], Node]]:
     """Return a function that starts the member of a node, and returns the options for it."""
     await_members(daemons)
+    started: set[int] = set()
     with ExitStack() as stack:
 
         def start_member(index: int) -> Node:
             node = "--instance", str(daemons[index].directory), "--namespace", tmp_path.name
             stack.enter_context(member("--daemon", *node, "--data-dir", tmp_path / f"data{index}"))
+            started.add(index)
+            if len(started) == len(daemons):
+                end_lock_delay(tmp_path / "data0/owner.sock")
             return node
 
         yield start_member

@@ -25,6 +25,7 @@ from tests.store.programs.shoppers import VIEWS, Shoppers
 from tests.support.loopback import LOOP
 from tests.system.forks.test_uwsgi import UWSGI
 from unisono import blocking
+from unisono.cli.demo.local_cluster import end_lock_delay
 
 EXAMPLE = Path(__file__).parents[3] / "examples" / "web_service"
 FRAMEWORKS = ("celery==5.7.0", "django==5.2.20", "fastapi==0.168.5", "flask==3.1.3")
@@ -296,6 +297,7 @@ def test_blocked_handler_stalls_neither_other_hosts_nor_other_workers(tmp_path: 
             site.numbers = sites[0].numbers
             site.host.start_member("--peers", *peers, "--listen", own, f"--key-file={tmp_path}/key")
             site.start_gunicorn("--timeout=0")
+        end_lock_delay(sites[0].host.directory / "member.sock")
         workers = [site.visit_workers(2) for site in sites]
         with ThreadPoolExecutor() as pool:
             slow = sites[0].begin_slow_visit(pool, 5)

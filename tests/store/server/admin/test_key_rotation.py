@@ -90,6 +90,7 @@ async def test_client_keeps_its_lock_through_a_rotation(
             for n, x in enumerate(peers)
         ]
         await asyncio.gather(*map(stack.enter_async_context, members))
+        await members[0].admin.end_lock_delay(timeout=60)
         pem = issue(tmp_path / "web.pem", KEY)
         async with working(unisono.connect(url, credentials=pem, lease=60, timeout=60)):
             assert await run("install", put(tmp_path / "new", NEW), *there) == 0

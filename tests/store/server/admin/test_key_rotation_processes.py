@@ -14,7 +14,7 @@ from tests.rigs.processes.programs import Process, running
 from tests.store.server.admin.test_key_rotation import NEW, issue, put, run, working
 from tests.store.server.gateway.test_authentication import KEY, assert_refused
 from unisono import blocking
-from unisono.cli.demo.local_cluster import configuration, free_network
+from unisono.cli.demo.local_cluster import configuration, end_lock_delay, free_network
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 NODES = 1, 2, 3
@@ -73,6 +73,9 @@ class KeyedHosts(ExitStack):
         async with unisono.connect(url, credentials=self.pem, timeout=60) as client:
             await client.ready(60)
 
+    async def end_lock_delay(self) -> None:
+        await asyncio.to_thread(end_lock_delay, Path(self.at(1)[1], "owner.sock"))
+
     async def restart(self, node: int) -> None:
         self.kill(f"member{node}")
         self.start_standalone(node)
@@ -99,6 +102,7 @@ async def test_members_crash_at_every_step(
     hosts.keys[2].symlink_to(put(hosts.directory / "secret", KEY))
     for node in NODES:
         hosts.start_standalone(node)
+    await hosts.end_lock_delay()
     async with working(hosts.client()):
         with blocking.connect(hosts.url, credentials=hosts.pem, lease=60, timeout=60) as other:
             with other.lock("blocking") as lock:
@@ -135,6 +139,7 @@ async def test_members_follow_their_daemons(
     """Member 3 has a copy of the key, which is updated only after it has restarted."""
     copy = put(hosts.directory / "copy", KEY)
     await asyncio.gather(*map(hosts.start_on_daemon, NODES, (hosts.keys[1], hosts.keys[2], copy)))
+    await hosts.end_lock_delay()
     async with working(hosts.client()):
         assert await run("install", put(hosts.directory / "new", NEW), *hosts.instance(1)) == 0
         assert await run("use", *hosts.instance(2)) == 0
