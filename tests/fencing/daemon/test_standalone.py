@@ -12,6 +12,7 @@ import pytest
 from msgspec import json
 
 from tests.fencing.daemon.harness import KEY, TEST, UUID, FakeHypervisor
+from tests.support.cases import fuzzed
 from unisono._base.errors import UsageError
 from unisono.fencing.core import last_runs
 from unisono.fencing.core.admission import DropReason
@@ -262,7 +263,7 @@ async def test_file_without_known_hosts_is_not_taken_for_none(
     await a.assert_vouches()
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", fuzzed(range(24)))
 async def test_random_history(hosts: list[StandaloneHost], seed: int) -> None:
     """The VM starts on either host at any time. In the end, a healthy pair answers."""
     random, runner, last = Random(seed), hosts[0], hosts[seed % 2]
