@@ -28,6 +28,7 @@ EVERYTHING: Final = (
     "clients.billing={--write,billing/},nodeSelector.disk=ssd,env.UNISONO_MEMBER_NAMESPACE=shop"
 )
 VALUES: Final = ["", "replicas=1,admissionPolicy=false,clients.app=null,user=null", EVERYTHING]
+READY: Final = {"name": "member", "state": {"running": {}}, "started": True, "ready": True}
 RESTRICTED_VOLUMES: Final = {"configMap", "emptyDir", "persistentVolumeClaim", "secret"}
 
 
@@ -95,9 +96,37 @@ def test_optional_resources_follow_the_values() -> None:
     (member,) = specs["StatefulSet"]["template"]["spec"]["containers"]
     variables = {each["name"]: each.get("value") or each["valueFrom"] for each in member["env"]}
     assert variables.pop("UNISONO_MACHINE") == {"fieldRef": {"fieldPath": "spec.nodeName"}}
+    assert variables.pop("POD_IPS") == {"fieldRef": {"fieldPath": "status.podIPs"}}
     options = parse([], variables)
     assert all(getattr(options, x.removeprefix("UNISONO_MEMBER_").lower()) for x in variables)
     assert options.peers == [f"shop-{each}.shop:7000" for each in range(5)]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", ["UNISONO_MEMBER_NAME", "UNISONO_MACHINE", "UNISONO_MEMBER_PROBE"])
+def test_variable_replaces_the_charts_own(name: str) -> None:
+    members, _ = render_members(f"env.{name}=mine")
+    (member,) = members["spec"]["template"]["spec"]["containers"]
+    assert [x for x in member["env"] if x["name"] == name] == [{"name": name, "value": "mine"}]
+
+
+@pytest.mark.long
+def test_names_stay_strings() -> None:
+    """YAML would read each of these as a number or a boolean."""
+
+    def walk(node: object) -> Iterator[object]:
+        if isinstance(node, dict | list):
+            for child in node.values() if isinstance(node, dict) else node:
+                yield from walk(child)
+        else:
+            yield node
+
+    def list_types(name: str, secret: str) -> list[type]:
+        names = f"fullnameOverride={name},keySecret={secret},storage.class={secret}"
+        result = helm("template", "shop", f"--set-string={names}", values="backup.schedule=@daily")
+        return [*map(type, walk([*yaml.safe_load_all(result.stdout)]))]
+
+    assert list_types("on", "2027") == list_types("shop", "own") != []
 
 
 def render_members(values: str) -> tuple[dict[str, Any], list[str]]:
@@ -246,12 +275,29 @@ def test_shrinking_stops_no_voter(pods: str, voters: set[int], wanted: int, reas
 def test_pod_is_starting_while_it_may_get_a_vote(
     node: str, container: dict[str, Any] | None, expected: str
 ) -> None:
-    pod = {
-        "metadata": {},
-        "spec": {"nodeName": node} if node else {},
-        "status": {"containerStatuses": [container]} if container else {},
-    }
-    assert load("check").read_state(pod) == expected
+    sidecar = READY | {"name": "istio-proxy"}
+    for others in ([], [sidecar]):
+        statuses = [*others, {"name": "member", **container}] if container else others
+        pod = {
+            "metadata": {},
+            "spec": {"nodeName": node} if node else {},
+            "status": {"containerStatuses": statuses} if statuses else {},
+        }
+        assert load("check").read_state(pod) == expected
+
+
+@in_one_test(
+    ("addresses", "serve", "probe"),
+    [
+        ("192.0.2.1", "0.0.0.0:7001", "0.0.0.0:7002"),
+        ("2001:db8::1", "[::]:7001", "[::]:7002"),
+        ("2001:db8::1,192.0.2.1", "[::]:7001,0.0.0.0:7001", "[::]:7002"),
+    ],
+)
+def test_member_serves_each_family_of_its_pod(addresses: str, serve: str, probe: str) -> None:
+    variables = load("start").choose_listeners(addresses)
+    assert variables == {"UNISONO_MEMBER_SERVE": serve, "UNISONO_MEMBER_PROBE": probe}
+    assert len(parse(["--key-file", "key"], variables).serve) == len(addresses.split(","))
 
 
 @in_one_test(
@@ -295,7 +341,7 @@ def test_check_blocks_only_restarts_that_do_harm(
     "?" is a dead node that only the members have noticed, and "!" one that only Kubernetes has.
     """
     check = load("check")
-    status = {"containerStatuses": [{"state": {"running": {}}, "started": True, "ready": True}]}
+    status = {"containerStatuses": [READY]}
     specs = ({} if node == "-" else {"nodeName": node} for node in nodes)
     pods = [
         {"metadata": {"name": f"shop-{ordinal}"}, "spec": spec, "status": status}
@@ -331,7 +377,7 @@ def test_check_lets_no_member_wait_for_the_place_of_another(
 ) -> None:
     """Five members are wanted. A "v" has a volume but no node, and a "-" has neither."""
     check, counts = load("check"), []
-    status = {"containerStatuses": [{"state": {"running": {}}, "started": True, "ready": True}]}
+    status = {"containerStatuses": [READY]}
 
     def call_api(resource: str, body: Any = None) -> Any:
         if body:

@@ -10,9 +10,12 @@ from base64 import b64decode
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from io import BytesIO
 from pathlib import Path
 from threading import Thread
 from typing import Any
+from urllib.error import HTTPError
+from urllib.request import OpenerDirector
 
 import pytest
 from cryptography import x509
@@ -36,12 +39,18 @@ class Api(HTTPServer):
         self.metadata: dict[str, dict[str, Any]] = {}
         self.maps: dict[str, dict[str, str]] = {}
         self.volumes: list[str] = []
+        self.refusals = 0
+        """How many more requests are answered with 429."""
 
 
 class Handler(BaseHTTPRequestHandler):
     server: Api
 
     def do_GET(self) -> None:
+        if self.server.refusals:
+            self.server.refusals -= 1
+            self._answer(429)
+            return
         if name := self.path.partition("/shop/configmaps/")[2]:
             data = self.server.maps.get(name)
             self._answer(200 if data else 404, metadata={"uid": "7"}, data=data)
@@ -70,6 +79,7 @@ class Handler(BaseHTTPRequestHandler):
     def _answer(self, status: int, **fields: object) -> None:
         body = json.dumps(fields).encode()
         self.send_response(status)
+        self.send_header("Retry-After", "0")
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)
@@ -171,6 +181,27 @@ def test_renewal_needs_no_member_but_stops_at_a_refused_key(
     with pytest.raises(SystemExit, match="absent"):
         run(command, store.url)
     assert secret["credentials.pem"]
+
+
+def test_request_is_repeated_while_the_api_server_is_busy(api: Api, common: Any) -> None:
+    api.maps["map"], api.refusals = {"key": "value"}, common.ATTEMPTS_MAX - 1
+    assert common.call_api("configmaps/map")["data"] == {"key": "value"}
+    api.refusals = common.ATTEMPTS_MAX
+    with pytest.raises(HTTPError, match="429") as refusal:
+        common.call_api("configmaps/map")
+    refusal.value.close()
+
+
+def test_metrics_are_split_only_at_line_feeds(common: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    name = 'queue_jobs{queue="a\runisono_store_b\u2028c"}'
+    page = BytesIO(f"unisono_store_{name} 2.0\n".encode())
+    monkeypatch.setattr(OpenerDirector, "open", lambda *_, **__: page)
+    assert common.read_metrics("member") == {name: 2.0}
+
+
+def test_argo_cd_does_not_prune_the_key() -> None:
+    metadata = json.loads(find_command("Job", "shop-keygen")[-1])
+    assert "Prune=false" in metadata["annotations"]["argocd.argoproj.io/sync-options"].split(",")
 
 
 def test_hook_recreates_a_secret_that_helm_has_deleted(

@@ -85,5 +85,6 @@ tolerations: []
 priorityClassName: ""
 # Set this to null where the platform assigns user IDs, as OpenShift does.
 user: 1000
-# Further variables for the members, as in `UNISONO_MEMBER_FAILOVER_TIMEOUT: "1"`.
+# Variables for the members, which replace the chart's own of the same name, as in
+# `UNISONO_MEMBER_FAILOVER_TIMEOUT: "1"`.
 env: {}

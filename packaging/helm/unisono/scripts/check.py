@@ -117,7 +117,8 @@ def read_ordinal(resource: Mapping[str, Any]) -> int:
 
 def read_state(pod: Mapping[str, Any]) -> State:
     """Return the state of a pod in the API's format."""
-    container = (pod["status"].get("containerStatuses") or [{}])[0]
+    statuses = pod["status"].get("containerStatuses") or ()  # a sidecar may come first
+    container = next((each for each in statuses if each["name"] == "member"), {})
     if "deletionTimestamp" in pod["metadata"] or "nodeName" not in pod["spec"]:
         return "down"
     state = container.get("state", {})

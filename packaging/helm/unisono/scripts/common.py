@@ -4,17 +4,23 @@ import json
 import os
 import ssl
 import subprocess
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from http import HTTPStatus
 from http.client import HTTPException
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Any, Final
+from urllib.error import HTTPError
 from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 
 ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 KEY_FILE: Final = "/key/key"
 TIMEOUT_SECONDS: Final = 5
+ATTEMPTS_MAX: Final = 10
+"""How often to send a request to an API server that is busy, as client-go does."""
+PAUSE_SECONDS_MAX: Final = 10
 CONNECT_SECONDS: Final = 20
 """Enough to get past the address of a lost node, which stays in DNS."""
 
@@ -39,8 +45,18 @@ def call_api(
     # Python 3.13 would reject the authorities of some clusters, which lack key identifiers.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     opener = build_opener(ProxyHandler({}), HTTPSHandler(context=context))
-    with opener.open(request, timeout=6 * TIMEOUT_SECONDS) as response:
-        return json.load(response)
+    attempt = 0
+    while True:
+        attempt += 1
+        try:
+            with opener.open(request, timeout=6 * TIMEOUT_SECONDS) as response:
+                return json.load(response)
+        except HTTPError as error:
+            # The server has not acted on such a request, so any method may be repeated.
+            if error.code != HTTPStatus.TOO_MANY_REQUESTS or attempt == ATTEMPTS_MAX:
+                raise
+            error.close()
+            time.sleep(min(int(error.headers.get("Retry-After", 1)), PAUSE_SECONDS_MAX))
 
 
 def issue(name: str, *options: str) -> str:
@@ -63,7 +79,7 @@ def read_metrics(host: str) -> dict[str, float]:
     try:
         opener = build_opener(ProxyHandler({}))
         with opener.open(f"http://{host}:7002/metrics", timeout=TIMEOUT_SECONDS) as response:
-            lines = response.read().decode().splitlines()
+            lines = response.read().decode().split("\n")  # a label may have other breaks
     except (OSError, HTTPException):
         return {}
     samples = (line.rpartition(" ") for line in lines if line.startswith("unisono_store_"))

@@ -53,6 +53,20 @@ def has_data(data: Path) -> bool:
     return (data / "main.db").exists() and not (data / "restore-incomplete").exists()
 
 
+def choose_listeners(addresses: str) -> dict[str, str]:
+    """Return the variables with which a member serves each IP family of its pod.
+
+    The kubelet probes the first of the pod's `addresses`.
+    """
+    hosts = [
+        "[::]" if ":" in each else "0.0.0.0" for each in addresses.split(",")
+    ]  # a pod has one network
+    return {
+        "UNISONO_MEMBER_SERVE": ",".join(f"{host}:7001" for host in hosts),
+        "UNISONO_MEMBER_PROBE": f"{hosts[0]}:7002",
+    }
+
+
 def main() -> None:
     """Replace this process with the member."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # process 1 has no default action
@@ -62,7 +76,9 @@ def main() -> None:
         wait_for_backup(data)
     # Process 1 would lose a signal that arrives before the member is ready for it.
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
-    os.execvp("unisono", ["unisono", "member"])
+    # During an upgrade, this script also reaches pods that set the listeners themselves.
+    listeners = choose_listeners(os.environ.get("POD_IPS", ""))
+    os.execvpe("unisono", ["unisono", "member"], listeners | os.environ)
 
 
 if __name__ == "__main__":

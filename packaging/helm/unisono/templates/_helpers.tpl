@@ -166,7 +166,7 @@ resources: {{- (.Values.jobs).resources | default $default | toYaml | nindent 2 
 
 {{/* The mode is 0440: a member refuses a key that every user can read. */}}
 {{- define "unisono.keyVolume" -}}
-{name: key, secret: {secretName: {{ include "unisono.keySecret" . }}, defaultMode: 288}}
+{name: key, secret: {secretName: {{ include "unisono.keySecret" . | quote }}, defaultMode: 288}}
 {{- end }}
 
 {{- define "unisono.scriptsVolume" -}}
@@ -178,6 +178,6 @@ accessModes: [ReadWriteOnce]
 resources:
   requests: {storage: {{ .size }} }
 {{- with .class }}
-storageClassName: {{ . }}
+storageClassName: {{ quote . }}
 {{- end }}
 {{- end }}

@@ -31,7 +31,7 @@ spec:
           volumeMounts:
             - {name: backups, mountPath: /backups}
       volumes:
-        - {name: backups, persistentVolumeClaim: {claimName: {{ $name }} }}
+        - {name: backups, persistentVolumeClaim: {claimName: {{ $name | quote }} }}
 ---
 apiVersion: batch/v1
 kind: CronJob
@@ -69,7 +69,7 @@ spec:
                 - {name: scripts, mountPath: /scripts}
                 - {name: tmp, mountPath: /tmp}
           volumes:
-            - {name: backups, persistentVolumeClaim: {claimName: {{ $name }} }}
+            - {name: backups, persistentVolumeClaim: {claimName: {{ $name | quote }} }}
             - {{ include "unisono.keyVolume" . }}
             - {{ include "unisono.scriptsVolume" . }}
             - {name: tmp, emptyDir: {medium: Memory}}

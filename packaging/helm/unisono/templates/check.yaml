@@ -21,14 +21,14 @@ metadata: {{- include "unisono.metadata" (list $ $name "check" $needed) | ninden
 rules:
   - {apiGroups: [""], resources: [pods, persistentvolumeclaims], verbs: [list]}
   - {apiGroups: [apps], resources: [statefulsets], verbs: [list]}
-  - {apiGroups: [apps], resources: [replicasets/scale], verbs: [patch], resourceNames: [{{ $name }}]}
+  - {apiGroups: [apps], resources: [replicasets/scale], verbs: [patch], resourceNames: [{{ $name | quote }}]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata: {{- include "unisono.metadata" (list $ $name "check" $needed) | nindent 2 }}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }} }
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name | quote }} }
 subjects:
-  - {kind: ServiceAccount, name: {{ $name }} }
+  - {kind: ServiceAccount, name: {{ $name | quote }} }
 ---
 # Before the cluster grows, the check scales this up to see if the scheduler has room for members.
 apiVersion: apps/v1
@@ -68,7 +68,7 @@ spec:
     metadata: {{- include "unisono.podMetadata" (list . "check") | nindent 6 }}
     spec:
       {{- include "unisono.pod" . | nindent 6 }}
-      serviceAccountName: {{ $name }}
+      serviceAccountName: {{ $name | quote }}
       restartPolicy: Never
       containers:
         - name: check
@@ -79,7 +79,7 @@ spec:
           volumeMounts:
             - {name: scripts, mountPath: /scripts}
       volumes:
-        - {name: scripts, configMap: {name: {{ $name }} }}
+        - {name: scripts, configMap: {name: {{ $name | quote }} }}
 {{- if .Values.admissionPolicy }}
 {{- $policy := printf "%s.%s.unisono" $cluster .Release.Namespace }}
 ---
@@ -95,7 +95,7 @@ spec:
         apiVersions: [v1]
         operations: [UPDATE]
         resources: [statefulsets, statefulsets/scale]
-        resourceNames: [{{ $cluster }}]
+        resourceNames: [{{ $cluster | quote }}]
   validations:
     # Helm changes the annotation together with the number. A Scale has no annotations.
     - expression: >-
@@ -108,6 +108,6 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata: {{- include "unisono.metadata" (list $ $policy "check") | nindent 2 }}
 spec:
-  policyName: {{ $policy }}
+  policyName: {{ $policy | quote }}
   validationActions: [Deny]
 {{- end }}

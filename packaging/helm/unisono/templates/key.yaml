@@ -30,9 +30,9 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata: {{- include "unisono.metadata" (list $ $name "key" $hook) | nindent 2 }}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }} }
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name | quote }} }
 subjects:
-  - {kind: ServiceAccount, name: {{ $name }} }
+  - {kind: ServiceAccount, name: {{ $name | quote }} }
 ---
 apiVersion: batch/v1
 kind: Job
@@ -45,13 +45,15 @@ spec:
     metadata: {{- include "unisono.podMetadata" (list . "key") | nindent 6 }}
     spec:
       {{- include "unisono.pod" . | nindent 6 }}
-      serviceAccountName: {{ $name }}
+      serviceAccountName: {{ $name | quote }}
       restartPolicy: Never
       containers:
         - name: keygen
           {{- include "unisono.container" . | nindent 10 }}
           {{- include "unisono.smallResources" . | nindent 10 }}
-          {{- $secret := include "unisono.metadata" (list . (include "unisono.keySecret" .) "key") | fromYaml }}
+          {{- /* Argo CD would take a Secret that has our labels, but no manifest, for a leftover. */}}
+          {{- $keep := dict "argocd.argoproj.io/sync-options" "Prune=false,Delete=false" "argocd.argoproj.io/compare-options" "IgnoreExtraneous" }}
+          {{- $secret := include "unisono.metadata" (list . (include "unisono.keySecret" .) "key" $keep) | fromYaml }}
           command:
             - python3
             - /scripts/keygen.py
@@ -61,5 +63,5 @@ spec:
           volumeMounts:
             - {name: scripts, mountPath: /scripts}
       volumes:
-        - {name: scripts, configMap: {name: {{ $name }} }}
+        - {name: scripts, configMap: {name: {{ $name | quote }} }}
 {{- end }}

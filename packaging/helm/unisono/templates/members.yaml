@@ -31,7 +31,7 @@ kind: StatefulSet
 {{- $_ := set $annotations "unisono/template" (include "unisono.memberDigest" .) }}
 metadata: {{- include "unisono.metadata" (list $ $name "member" $annotations) | nindent 2 }}
 spec:
-  serviceName: {{ $name }}
+  serviceName: {{ $name | quote }}
   replicas: {{ .Values.replicas }}
   # The first member cannot become ready on its own.
   podManagementPolicy: Parallel
@@ -74,15 +74,18 @@ spec:
           {{- include "unisono.container" . | nindent 10 }}
           command: [python3, /scripts/start.py{{ if .Values.restore }}, --restore{{ end }}]
           env:
-            - {name: UNISONO_MEMBER_NAME, value: {{ $name | quote }} }
-            - {name: UNISONO_MEMBER_PEERS, value: {{ include "unisono.peers" . | quote }} }
-            - {name: UNISONO_MEMBER_KEY_FILE, value: /key/key}
-            - {name: UNISONO_MEMBER_DATA_DIR, value: /data/member}
-            - {name: UNISONO_MEMBER_SERVE, value: "0.0.0.0:7001"}
-            - {name: UNISONO_MEMBER_PROBE, value: "0.0.0.0:7002"}
-            - {name: UNISONO_MACHINE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
-            {{- range $variable, $value := .Values.env }}
-            - {name: {{ $variable }}, value: {{ $value | quote }} }
+            {{- $own := dict "UNISONO_MEMBER_NAME" $name "UNISONO_MEMBER_PEERS" (include "unisono.peers" .) }}
+            {{- $_ := merge $own (dict "UNISONO_MEMBER_KEY_FILE" "/key/key" "UNISONO_MEMBER_DATA_DIR" "/data/member") }}
+            {{- /* Server-side apply refuses a variable that is listed twice. */}}
+            {{- $env := .Values.env | default dict }}
+            {{- range $variable, $path := dict "UNISONO_MACHINE" "spec.nodeName" "POD_IPS" "status.podIPs" }}
+            {{- if not (hasKey $env $variable) }}
+            - {name: {{ $variable }}, valueFrom: {fieldRef: {fieldPath: {{ $path }}}}}
+            {{- end }}
+            {{- end }}
+            {{- range $variable, $value := $env }}{{ $_ := set $own $variable $value }}{{ end }}
+            {{- range $variable, $value := $own }}
+            - {name: {{ $variable | quote }}, value: {{ $value | quote }} }
             {{- end }}
           ports:
             - {name: peers, containerPort: 7000, protocol: UDP}
