@@ -84,6 +84,22 @@ class LeaseState:
         self.renewal_due = inf
         self.pending = self.answered = 0
         """The IDs of the renewal that is in flight, and of the last confirmed one."""
+        self.grace_max, self.ttl_deadline_min = -inf, inf
+        """Bounds for all armed holds, so that a step need not visit each of them."""
+
+    @property
+    def first_deadline(self) -> float:
+        """A time before which no armed hold reaches its deadline."""
+        return min(self.confirmed_at + self.seconds - self.grace_max, self.ttl_deadline_min)
+
+    def enforce_deadlines(self, now: float) -> None:
+        """Lose the holds whose deadlines have passed."""
+        if now >= self.first_deadline:
+            for hold in [*self.armed]:
+                hold.check(now)
+            live = [hold for hold in self.armed if not hold.loss]
+            self.grace_max = max((hold.grace for hold in live), default=-inf)
+            self.ttl_deadline_min = min((hold.ttl_deadline for hold in live), default=inf)
 
     def on_written(self, sent_at: float) -> None:
         """Count a write as a renewal, except for held locks: its reply would not report a break."""
@@ -112,12 +128,12 @@ class Hold:
         self.queries: list[Query] = []
         """The reads that fail if it is lost."""
         self._ttl: float | None = None
-        self._ttl_deadline = inf
+        self.ttl_deadline = inf
 
     @property
     def deadline(self) -> float:
         """When an armed hold is lost unless the lease is renewed, on the lease clock."""
-        return min(self.state.confirmed_at + self.state.seconds - self.grace, self._ttl_deadline)
+        return min(self.state.confirmed_at + self.state.seconds - self.grace, self.ttl_deadline)
 
     @property
     def is_inherited(self) -> bool:
@@ -141,8 +157,10 @@ class Hold:
         is_fresh = self.deadline - now > (self.state.seconds - self.grace) / 2
         if self.loss or not is_fresh:
             return False
-        self._ttl, self._ttl_deadline = ttl, inf if ttl is None else now + ttl
+        self._ttl, self.ttl_deadline = ttl, inf if ttl is None else now + ttl
         self.state.armed[self] = None
+        self.state.grace_max = max(self.state.grace_max, self.grace)
+        self.state.ttl_deadline_min = min(self.state.ttl_deadline_min, self.ttl_deadline)
         renewal_due = self.state.confirmed_at + self.state.seconds / RENEWALS_PER_LEASE
         self.state.renewal_due = min(self.state.renewal_due, renewal_due)
         keeper.due = min(keeper.due, self.deadline, renewal_due)
@@ -169,7 +187,7 @@ class Hold:
                 self.lose(BROKEN if key[0] == "locks" else TAKEN_AWAY)
         if self in self.state.armed and now >= self.deadline:
             overrun = f"held for longer than its ttl of {self._ttl} seconds"
-            self.lose(overrun if self.deadline == self._ttl_deadline else LEASE_EXPIRED)
+            self.lose(overrun if self.deadline == self.ttl_deadline else LEASE_EXPIRED)
 
     def lose(self, reason: str) -> None:
         """Notify the owner, unless the hold has already been lost."""
@@ -223,6 +241,8 @@ class LeaseKeeper(ABC):
         """Unregister a hold."""
         hold.state.armed.pop(hold, None)
         hold.state.holds.pop(hold, None)
+        if not hold.state.armed:
+            hold.state.grace_max, hold.state.ttl_deadline_min = -inf, inf
         if self.is_closing:
             self.due = -inf
 
@@ -249,9 +269,8 @@ class LeaseKeeper(ABC):
                 del self.leases[state]
                 continue
             self._needed_at = now
-            for hold in [*state.armed]:
-                hold.check(now)
-                due = due if hold.loss else min(due, hold.deadline)
+            state.enforce_deadlines(now)
+            due = min(due, state.first_deadline)
             if now >= state.renewal_due and not state.pending:
                 self._renew(state, now)
             if state.renewal_due > now:
@@ -278,6 +297,7 @@ class LeaseKeeper(ABC):
     def _extend(self, state: LeaseState, sent_at: float) -> None:
         """Count a confirmed renewal, which does not revive a hold whose deadline has passed."""
         now = self.now()
-        for hold in [*(state.holds if state.notices else state.armed)]:
+        state.enforce_deadlines(now)
+        for hold in [*state.holds] if state.notices else ():
             hold.check(now)
         state.confirmed_at = max(state.confirmed_at, sent_at)
