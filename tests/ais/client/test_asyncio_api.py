@@ -61,6 +61,19 @@ async def test_expired_section_is_removed_and_reported(cluster: AisCluster) -> N
 
 
 @simulated(nodes=1)
+async def test_oversized_request_costs_only_its_call(cluster: AisCluster) -> None:
+    async with (
+        ais.connect(cluster.user("alice")) as here,
+        here.checkpoint("state") as state,
+        here.lock("leader") as lock,
+    ):
+        for size in (600_000, 2 << 20):  # the daemon refuses the first, and the library the second
+            await refused(CsError.TOO_BIG, state.set("section", bytes(size)))
+        await state.set("section", b"small")
+        assert lock.is_held
+
+
+@simulated(nodes=1)
 async def test_multi_part_write_is_atomic(cluster: AisCluster) -> None:
     async with (
         ais.connect(cluster.user("alice")) as here,

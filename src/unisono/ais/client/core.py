@@ -31,6 +31,7 @@ from unisono.ais.client.handle_table import (
 from unisono.ais.limits import (
     AIS_LEASE_SECONDS,
     AIS_NOTIFICATIONS_UNREAD_MAX,
+    AIS_REQUEST_BYTES_MAX,
     AIS_REQUESTS_PER_CONNECTION_MAX,
 )
 from unisono.ais.services.delivery_queue import lost_event
@@ -50,6 +51,7 @@ from unisono.ais.wire.msg import (
 )
 from unisono.ais.wire.objects import Cancel, Close, Closed, Opened, QuorumChanged, Response
 from unisono.ais.wire.stream import (
+    HEADER,
     Frame,
     FrameKind,
     Goodbye,
@@ -220,11 +222,15 @@ class Core:
             raise lost_lock_error(_EXPIRED)
 
     def send_request(self, request: Any) -> int:
-        """Queue a request and return its number."""
+        """Queue a request and return its number. Raises Refusal if it is too large."""
         self.check()
         number = self._last_number + 1
         translated = self.handles.to_daemon(request)
         frame = encode_frame(FrameKind.REQUEST, translated, number)  # may raise, so do it first
+        # The daemon would close the connection, and the session would lose its locks.
+        if (size := len(frame) - HEADER.size) > AIS_REQUEST_BYTES_MAX:
+            text = f"request too large: {size} bytes (maximum {AIS_REQUEST_BYTES_MAX})"
+            raise Refusal(CsError.TOO_BIG, text)
         if type(request) is Lock:
             self.keeper.on_request(number)
         self._output += frame
@@ -642,7 +648,7 @@ class Keeper(LeaseKeeper):
             interval = state.seconds / RENEWALS_PER_LEASE
             state.renewal_due = min(state.renewal_due, sent_at + interval)
             for hold in state.holds:
-                hold.grace = interval
+                hold.grace = state.grace_max = interval
         state.pending = 0
         del self._renewals[answer.renewal]
 

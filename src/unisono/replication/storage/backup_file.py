@@ -3,7 +3,6 @@
 import os
 from collections.abc import Iterable, Iterator
 from enum import IntEnum
-from itertools import takewhile
 from pathlib import Path
 from struct import Struct as Layout
 from typing import BinaryIO, Final, NamedTuple
@@ -32,6 +31,8 @@ from unisono.replication.storage.records import (
 MAGIC: Final = b"Unisono backup\n\0"
 _UINT32: Final = Layout("<I")
 _FRAME: Final = Layout("<BQ")
+FRAME_BYTES_MAX: Final = 64 * MIB
+"""Far above any chunk or batch. A damaged length must not make the reader run out of memory."""
 _decode_log: Final = msgpack.Decoder(tuple[bytes, Metadata, SnapshotHeader | None]).decode
 
 
@@ -129,9 +130,9 @@ def _read_frames(file: BinaryIO, path: Path, progress: Progress) -> Iterable[tup
     size, done, checksum = os.fstat(file.fileno()).st_size, len(MAGIC) + _UINT32.size, 0
     while len(header := file.read(_FRAME.size)) == _FRAME.size:
         kind, length = _FRAME.unpack(header)
-        # A damaged length must not allocate more memory than there is data.
-        pieces = (file.read(min(MIB, length - start)) for start in range(0, length, MIB))
-        payload = b"".join(takewhile(bool, pieces))
+        if length > FRAME_BYTES_MAX:
+            break
+        payload = file.read(length)
         checksum = crc32(payload, crc32(header, checksum))
         if file.read(_UINT32.size) != _UINT32.pack(checksum):
             break

@@ -18,6 +18,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from unisono._base.errors import ConfigError, UsageError
+from unisono._base.limits import MIB
 from unisono.store.wire.permissions import READ_WRITE, SINGLE_USE_URI, Permissions, parse_uris
 
 NAME_CHARS_MAX: Final = 64
@@ -116,7 +117,8 @@ class Authority:
 def name_credentials(path: Path, expected: str) -> str:
     """Return the `name_serial` of a file, which must be for `expected`. Raises ConfigError."""
     try:
-        certificate = x509.load_pem_x509_certificate(path.read_bytes())
+        with path.open("rb") as file:  # credentials have a few kilobytes
+            certificate = x509.load_pem_x509_certificate(file.read(MIB))
     except OSError as error:
         raise ConfigError(f"cannot read {path}: {error.strerror}") from error
     except ValueError:
