@@ -68,7 +68,8 @@ async def test_oversized_request_costs_only_its_call(cluster: AisCluster) -> Non
         here.lock("leader") as lock,
     ):
         for size in (600_000, 2 << 20):  # the daemon refuses the first, and the library the second
-            await refused(CsError.TOO_BIG, state.set("section", bytes(size)))
+            await refused(CsError.INVALID_PARAM, state.set("section", bytes(size)))
+        await refused(CsError.TOO_BIG, state.write(*[ais.Part(b"section", 0, bytes(400_000))] * 5))
         await state.set("section", b"small")
         assert lock.is_held
 

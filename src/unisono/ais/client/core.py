@@ -35,6 +35,7 @@ from unisono.ais.limits import (
     AIS_REQUESTS_PER_CONNECTION_MAX,
 )
 from unisono.ais.services.delivery_queue import lost_event
+from unisono.ais.wire.bounds import check_record
 from unisono.ais.wire.ckpt import SectionsChanged
 from unisono.ais.wire.clm import ClusterView
 from unisono.ais.wire.evt import EventDelivered, Unsubscribe
@@ -230,7 +231,8 @@ class Core:
         # The daemon would close the connection, and the session would lose its locks.
         if (size := len(frame) - HEADER.size) > AIS_REQUEST_BYTES_MAX:
             text = f"request too large: {size} bytes (maximum {AIS_REQUEST_BYTES_MAX})"
-            raise Refusal(CsError.TOO_BIG, text)
+            refusal = check_record(type(request), frame[HEADER.size + 2 :])
+            raise decode_response(refusal or Response(CsError.TOO_BIG, text.encode()))
         if type(request) is Lock:
             self.keeper.on_request(number)
         self._output += frame
