@@ -12,7 +12,30 @@ from unisono.engine.totem.ring import Ring
 
 Scenario = Callable[[pytest.MonkeyPatch], None]
 stays_alone = scenarios.test_resumed_node_that_stays_alone_reports_the_loss_in_time
+slow_node = scenarios.test_slow_node_steps_down_before_the_others_move_on
 CASES: list[tuple[Mutant, Scenario]] = [
+    (
+        Mutant(
+            "late-token-counts-from-arrival",
+            "A token that is seconds late restarts the timers in full.",
+            Leases,
+            "on_token",
+            "if is_late else 0",
+            "if False else 0",
+        ),
+        lambda _: slow_node("knet", 1, 800),
+    ),
+    (
+        Mutant(
+            "slow-node-is-not-awaited",
+            "The others move on while a node whose packets are late still reports quorum.",
+            Ring,
+            "on_token",
+            "self.leases.on_late_token(token.sender)",
+            "pass",
+        ),
+        lambda _: slow_node("knet", 1, 800),
+    ),
     (
         Mutant(
             "joins-vouch-for-nothing",

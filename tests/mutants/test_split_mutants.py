@@ -37,15 +37,7 @@ CASES = {
     "deaf-node-delays-the-ring": (NO_OVERTIME, "entitled quorum"),
     "mute-node-forms-no-ring": (ENDLESS_OVERTIME, "two quorate sides"),
 }
-LATE_PACKETS = pytest.mark.xfail(
-    strict=True,
-    raises=pytest.RaisesExc(Violation, match="^two quorate sides"),
-    reason="late packets restart Corosync's timers on a node that the others have dropped",
-)
 KNOWN_FAILURES = {
-    "delayed-node-outlasts-the-timers": LATE_PACKETS,
-    "delayed-node-outlasts-the-timers-on-knet": LATE_PACKETS,
-    "delayed-node-outlasts-the-timers-on-ust": LATE_PACKETS,
     "delayed-node-stalls-the-majority": pytest.mark.xfail(
         strict=True,
         raises=pytest.RaisesExc(Violation, match="^service"),

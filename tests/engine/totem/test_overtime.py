@@ -159,6 +159,27 @@ def test_mute_node_steps_down_once_the_others_have_failed_it() -> None:
     assert lab.losers == {1}
 
 
+@each_transport
+@pytest.mark.parametrize(("slow", "delay_ms"), [(1, 600), (1, 800), (2, 600)])
+def test_slow_node_steps_down_before_the_others_move_on(
+    transport: str, slow: int, delay_ms: int
+) -> None:
+    lab = WatchedCluster(3, transport)
+    lab.play(0.1 * slow - 0.05, f"delay {slow} {delay_ms}")
+    cluster = lab.cluster
+    assert cluster.scheduler.run_until(cluster.now + 9 * SECOND, lambda: slow not in lab.members(3))
+    assert lab.losers == {slow}
+
+
+@each_transport
+@pytest.mark.parametrize("delay_ms", [200, 300])
+def test_majority_on_slow_links_keeps_quorum(transport: str, delay_ms: int) -> None:
+    """Every token is late, and grants would come too late for a lease that is any shorter."""
+    lab = WatchedCluster(3, transport)
+    lab.play(f"delay all {delay_ms}", 2, "crash 3", 8)
+    assert not lab.losers
+
+
 def lose_commit_tokens(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Ring, "on_commit_token", lambda *_: None)
 

@@ -11,6 +11,10 @@ With Corosync's timers, a node may report quorum for the token plus consensus ti
 has broken. Beyond that it is in overtime and needs grants, whose round trip it measures from the
 start. Where there are none, a join stands in for its sender's grant. Corosync keeps quorum until
 the next ring has formed, so that is never the longer overlap.
+
+Late packets would start those timers late, after the other nodes' timers. Without Corosync members,
+a token that is late therefore counts from its departure, and moves the gather's deadlines with it.
+That bounds a slow node's quorum whatever the delay, and the others wait until that bound.
 """
 
 from collections.abc import Collection, Mapping
@@ -67,7 +71,7 @@ class Leases:
         "_voided_at", "_resigned_seq", "_round_trip_ns", "_started_at", "_tick_ns",
         "_token_tick_ns", "_valid_until", "_visited_at", "expires_at", "gate", "offer_ms",
         "_was_quorate", "_ring_due", "_grace_ns", "_joins", "is_mixed", "_doubt_until",
-        "_opponents", "_joins_due", "_ask_at",
+        "_opponents", "_joins_due", "_ask_at", "_delay_ns",
     )  # fmt: skip
 
     def __init__(self, context: Context, ring_seq: int, *, is_dynamic: bool) -> None:
@@ -204,6 +208,13 @@ class Leases:
         """
 
         # -- this node as a holder, with Corosync's timers --
+        self._delay_ns = 0
+        """How long the last token was away, if it was late, or else 0. `on_token` measures it.
+
+        A token is late if it has been due for retransmission, which no hold causes. Counting a hold
+        would end our quorum in an outage that Corosync outlasts. Only a pause makes it later than
+        the token timeout, and that says nothing about the packets that follow.
+        """
         self._ring_due = NEVER
         """When overtime begins: until then, we may report quorum without any grant.
 
@@ -372,6 +383,9 @@ class Leases:
 
     def on_token(self, forwarded_at: int, now: Nanos, *, is_installed: bool) -> None:
         """Renew the promises, and the lease from when this node last forwarded the token."""
+        settings, away_ns = self._context.settings, now - max(forwarded_at, self._visited_at)
+        is_late = away_ns > settings.token_retransmit_ns and not self.is_mixed
+        self._delay_ns = min(away_ns, settings.token_timeout_ns) if is_late else 0
         self._visited_at = now
         if (tick_ns := self._token_tick_ns) and self._renews:
             until = forwarded_at + _usable_ns(TERM_TICKS * tick_ns)
@@ -391,7 +405,7 @@ class Leases:
 
     def _restart_timers(self, now: Nanos) -> None:
         if self._grace_ns > 0:
-            self._ring_due = now + self._timers_ns
+            self._ring_due = now - self._delay_ns + self._timers_ns
         self._ask_at = self._ring_due - TICKS_PER_TIMEOUT * self._request_tick_ns
         self._schedule()
 
@@ -413,7 +427,7 @@ class Leases:
         rivals = {*join.proc} - {*join.failed}
         if self._electorate is None or not self._votes(rivals).is_quorate(rivals):
             return
-        until = now + self._context.settings.token_timeout_ns
+        until = now - self._delay_ns + self._context.settings.token_timeout_ns
         for node in rivals & self._joins.keys():
             self._joins[node] = min(self._joins[node], until)
         if self._ring_due == self._joins_due > until:
@@ -457,13 +471,24 @@ class Leases:
         if not self._resigned_seq or self._renews:
             self.gate.extend(self._members, max(self._visited_at, forwarded_at) + self._term_ns)
 
+    def on_late_token(self, sender: NodeId) -> None:
+        """Wait for a member whose token has arrived only after we gave the ring up.
+
+        Our joins reach it late too, so it may keep its quorum for as long as `await_ring` allows,
+        and two sides would be quorate. A half that needs the device would lose its own meanwhile.
+        """
+        has_device = self._electorate is not None and self._electorate.device_votes > 0
+        if self._renews and not (self._token_tick_ns or self.is_mixed or has_device):
+            token_ns = self._context.settings.token_timeout_ns
+            self.gate.extend([sender], self._visited_at + token_ns + self._timers_ns)
+
     def await_ring(self, now: Nanos, *, from_now: bool) -> None:
         """Set when overtime begins. Without `from_now`, that can only become earlier."""
         if from_now:
             self.postpone(NEVER, now)
         # The others may have formed their new ring up to one network delay before ours ended.
         limit_ns = self._timers_ns - self._context.settings.token_timeout_ns // DELAYS_PER_TOKEN
-        self._ring_due = min(self._ring_due, now + min(self._grace_ns, limit_ns))
+        self._ring_due = min(self._ring_due, now + min(self._grace_ns, limit_ns - self._delay_ns))
         # The first requests only show how long a term a slow node's grant needs.
         ask_at = NEVER if self._trusts_joins else now + self._request_tick_ns
         self._ask_at = min(ask_at, self._ring_due - TICKS_PER_TIMEOUT * self._request_tick_ns)

@@ -174,6 +174,9 @@ class Ring:
         """Handle a regular token, dropping it unless it belongs to the current ring."""
         if self.state is not State.OPERATIONAL and self.state is not State.RECOVERY:
             self._log(LogEvent.TOKEN_DISCARDED, token.sender, token.token_seq)
+            is_new = token.ring == self.id and seq_less(self._ordering.token_seq, token.token_seq)
+            if is_new and self.state is State.GATHER:
+                self.leases.on_late_token(token.sender)
         elif token.ring != self.id:
             self._log(LogEvent.TOKEN_FOREIGN_RING, token.sender, token.ring.seq)
         elif not self._ordering.is_next(token):
