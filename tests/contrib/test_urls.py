@@ -124,8 +124,6 @@ def test_celery_command_loads_no_client_for_other_brokers(tmp_path: Path) -> Non
     assert "unisono" not in output
     assert modules == {
         "unisono",
-        "unisono._base",
-        "unisono._base.lazy",
         "unisono.contrib",
         "unisono.contrib._celery",
         "unisono.contrib._celery.command",

@@ -10,14 +10,14 @@ from contextlib import contextmanager
 from importlib.util import find_spec
 
 
-def describe_missing(package: str, _deb: str = "") -> str:
+def describe_missing(package: str) -> str:
     """Say that `package` is required, and how to install it for the running interpreter."""
     command = shlex.join([sys.executable, "-m", "pip", "install", package])
     return f"the {package} package is required: install it for this Python, as with `{command}`"
 
 
 @contextmanager
-def importing(package: str, _deb: str = "") -> Iterator[None]:
+def importing(package: str) -> Iterator[None]:
     """Add the remedy to a ModuleNotFoundError in the block, if it is `package` that is missing."""
     try:
         yield

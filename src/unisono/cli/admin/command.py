@@ -31,6 +31,7 @@ from unisono._os.command import (
     report_error,
 )
 from unisono._os.linux.control_client import NotRunning
+from unisono._os.table import format_table
 from unisono.cli.admin.requests import download, has_member, reach_member, request
 from unisono.cli.doctor.store_rules import format_wait
 from unisono.cli.main import list_commands
@@ -600,7 +601,7 @@ def format_status(status: StoreStatus, *, is_live: bool) -> list[str]:
     if status.clients:
         counts = (f"{count} {name.replace('_', ' ')}" for name, count in status.clients.items())
         rows.append(("clients", ", ".join(counts)))
-    return [*_format_table(rows), "", *format_members(status)]
+    return [*format_table(rows), "", *format_members(status)]
 
 
 def _format_level(status: StoreStatus) -> str:
@@ -618,16 +619,10 @@ def format_members(status: StoreStatus) -> list[str]:
         versions = each.release or "-", Levels(*each.levels) if each.levels else "-"
         lag = "-" if each.lag is None else each.lag
         rows.append((each.name, each.role, each.state, *versions, lag, each.id, ", ".join(notes)))
-    return _format_table([("NAME", "ROLE", "STATE", "RELEASE", "LEVELS", "LAG", "ID", ""), *rows])
+    return format_table([("NAME", "ROLE", "STATE", "RELEASE", "LEVELS", "LAG", "ID", ""), *rows])
 
 
 def format_objects(objects: Sequence[ObjectInfo]) -> list[str]:
     """Return a table of the objects."""
     rows = [(each.name, each.type_name, f"{each.size:,}") for each in objects]
-    return _format_table([("NAME", "TYPE", "BYTES"), *rows])
-
-
-def _format_table(rows: Sequence[Sequence[object]]) -> list[str]:
-    cells = [[*map(str, row)] for row in rows]
-    widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
-    return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in cells]
+    return format_table([("NAME", "TYPE", "BYTES"), *rows])
