@@ -73,11 +73,11 @@ backends {
 * If a section or key is repeated, the last occurrence wins. To use several listeners or backends of
   the same type, give each a label, as in `tcp = "storage" { ... }`, and refer to it by that label,
   for example in `listener`.
-* Unknown names cause a warning. The file is refused if a misspelt, misplaced or overridden part would
-  leave a more permissive default in force: that of `groups`, `cluster`, a listener's `key_file`,
-  `interface`, `callback_networks` or `callback_ports`, or a serial listener's `path`. It is also
-  refused if a repeated `insecure`, `single_host`, `start_on_reboot` or `unknown` ends with the
-  permissive value after another one.
+* Unknown names cause a warning. The file is refused if a misspelt, misplaced or overridden part
+  would leave a more permissive default in force: that of `groups`, `cluster`, a listener's
+  `key_file`, `interface`, `callback_networks` or `callback_ports`, or a serial listener's `path`.
+  It is also refused if a repeated `insecure`, `single_host`, `start_on_reboot` or `unknown` ends
+  with the permissive value after another one.
 * The `logging` section has [the same keys](configuration.md#logging) as for `unisonod`.
 * `unisono-fenced -t` validates a file. SIGHUP or `systemctl reload unisono-fenced` reloads it
   atomically. Only changes to `state_dir`, `foreground` and `cluster` require a restart.

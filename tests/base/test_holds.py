@@ -5,6 +5,7 @@ from unittest.mock import patch
 
 import pytest
 
+from tests.support.cases import fuzzed
 from unisono._base.holds import Hold, LeaseKeeper, LeaseState
 
 
@@ -42,7 +43,7 @@ def test_steps_do_not_visit_every_hold() -> None:
     assert check.call_count == count  # when each was armed
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", fuzzed(range(10)))
 def test_hold_is_lost_exactly_when_its_deadline_has_passed(seed: int) -> None:
     keeper, random = Keeper(), Random(seed)
     for _ in range(300):

@@ -14,6 +14,7 @@ from unisono.fencing.daemon import reachability, report_exchange
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = ROOT / "docs/reference/ports.md"
 CHART = "packaging/helm/unisono/templates/members.yaml"
+START = "packaging/helm/unisono/scripts/start.py"
 
 
 def read_rows() -> dict[str, list[str]]:
@@ -46,8 +47,8 @@ def test_table_has_the_default_ports() -> None:
         "The ring, on `udp`": {ring, ring - 1},
         "A quorum device": {engine_default("quorum.device.net", "port")},
         "The store's ring and replication": peers,
-        "The store's clients": find_ports(CHART, serve) | find_ports("compose.yaml", serve),
-        "A member's metrics and probes": find_ports(CHART, r"_PROBE\b.*:(\d+)"),
+        "The store's clients": find_ports(START, serve) | find_ports("compose.yaml", serve),
+        "A member's metrics and probes": find_ports(START, r"_PROBE\b.*:(\d+)"),
         "The exporter": find_ports("packaging/systemd/unisono-metrics.service", r"LISTEN=.*:(\d+)"),
         "The live page": set(),
         "Fencing requests by multicast": {fencing_schema.PORT, agent.ipport},

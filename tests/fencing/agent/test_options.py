@@ -113,7 +113,7 @@ def test_ambiguous_or_invalid_stdin_is_rejected(text: str) -> None:
     "line",
     [
         "acton=status",
-        "operation=staus",
+        "operation=stattus",
         "action:status",
         '"action=status"',
         "status",

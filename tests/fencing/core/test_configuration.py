@@ -211,7 +211,7 @@ MULTICAST = MINIMAL.replace('"tcp"', '"multicast"') + "listeners { multicast { K
 @in_one_test(
     ("text", "risk"),
     [
-        (MINIMAL + f"gruops {{ {GROUP} }}", "could fence any VM"),
+        (MINIMAL + f"groupz {{ {GROUP} }}", "could fence any VM"),
         (MINIMAL + f"\ufeffgroups {{ {GROUP} }}", "could fence any VM"),
         (MINIMAL + GROUP, "could fence any VM"),
         (MINIMAL + f"keys {{ groups {{ {GROUP} }} }}", "could fence any VM"),
@@ -226,7 +226,7 @@ MULTICAST = MINIMAL.replace('"tcp"', '"multicast"') + "listeners { multicast { K
         (MULTICAST.replace("KEY", 'interfaces = "virbr0";'), "on all interfaces"),
         (MULTICAST.replace("KEY", 'callback_network = "192.0.2.0/24";'), "any of its networks"),
         (MULTICAST.replace("KEY", 'callback_port = "1229";'), "any port"),
-        (MINIMAL.replace('"tcp"', '"serial"') + 'listeners { serial { paht = "/s"; } }', "socket"),
+        (MINIMAL.replace('"tcp"', '"serial"') + 'listeners { serial { pathh = "/s"; } }', "socket"),
         (MINIMAL.replace("{", '{ single_host = "no"; single_host = "yes";', 1), "another value"),
     ],
 )
@@ -238,7 +238,7 @@ def test_ignored_restriction_is_an_error(text: str, risk: str) -> None:
     "text",
     [
         "groups { }",
-        f"gruops {{ {GROUP} }} groups {{ {GROUP} }}",
+        f"groupz {{ {GROUP} }} groups {{ {GROUP} }}",
         'listeners { multicast { key_file = "/db.key"; interface = "virbr0"; } }',
         'listeners { tcp { keyfile = "/etc/cluster/fence_xvm.key"; } }',
     ],

@@ -1,7 +1,6 @@
 """Security tests for the host daemon, numbered by the rule that they check."""
 
 import asyncio
-import hashlib
 import os
 import resource
 import socket
@@ -514,13 +513,13 @@ def test_each_key_is_hashed_only_once(
 ) -> None:
     hashed_keys: list[bytes] = []
 
-    def begin(key: bytes) -> object:
+    def begin(hash_type: int, key: bytes) -> object:
         hashed_keys.append(key)
-        return hashlib.sha256(key)
+        return protocol.begin_hash(hash_type, key)
 
     keys = [Key(str(number), bytes((number,)) * 4096) for number in range(9)]
     requests = [make_request(key=secret) for secret in (keys[8].secret, keys[0].secret, b"another")]
-    monkeypatch.setitem(protocol._hashes, 2, begin)
+    monkeypatch.setattr("unisono.fencing.core.admission.begin_hash", begin)
     ring = KeyRing(keys)
     assert [ring.signer(request, 2) for request in requests] == [keys[8], keys[0], None]
     assert hashed_keys == [key.secret for key in keys]

@@ -23,7 +23,7 @@ from tests.store.support.lease_model import (
     now,
     run,
 )
-from unisono import CommitUnknown, LeaseLost, Unavailable
+from unisono import CommitUnknown, ConfigError, LeaseLost, Unavailable
 from unisono._base.holds import FAILURE_DETECTION_SECONDS, default_lease
 from unisono.engine.client.aio.node import Node
 from unisono.replication.host import Host
@@ -239,7 +239,7 @@ async def test_forced_view_ends_locks_and_delays_grants(
 
 
 @modelled
-async def test_waiter_holds_back_after_the_cluster_has_lost_its_data(
+async def test_waiter_holds_back_after_the_cluster_was_restored(
     client: ModelClient, other: ModelClient
 ) -> None:
     """The new cluster knows nothing of the holder, which cannot reach it."""
@@ -248,9 +248,22 @@ async def test_waiter_holds_back_after_the_cluster_has_lost_its_data(
     await asyncio.sleep(1)
     for each in (client, other):
         each.member.gateway.close()
-    client.member = ModelMember(ModelLog(b"another"))
+    client.member = ModelMember(ModelLog(b"another", predecessor=client.member.log.cluster))
     assert await waiting
     assert not held.is_held
+
+
+@modelled
+async def test_waiter_refuses_a_cluster_that_has_lost_its_data(
+    client: ModelClient, other: ModelClient
+) -> None:
+    await other.lock("job", grace=0).acquire()
+    waiting = asyncio.create_task(client.lock("job").acquire())
+    await asyncio.sleep(1)
+    client.member.gateway.close()
+    client.member = ModelMember(ModelLog(b"another"))
+    with pytest.raises(ConfigError, match="unrelated"):
+        await waiting
 
 
 @pytest.mark.parametrize(

@@ -64,8 +64,8 @@ class SkewedHost(LeaseHost):
 
 
 class ModelLog:
-    def __init__(self, cluster: bytes = b"cluster") -> None:
-        self.cluster = cluster
+    def __init__(self, cluster: bytes = b"cluster", predecessor: bytes = b"") -> None:
+        self.cluster, self.predecessor = cluster, predecessor
         self.entries = [Operation()]
         self.members: list[ModelMember] = []
         self._token_base = 0
@@ -123,7 +123,7 @@ class ModelMember:
         self.sending, self.receiving = Link(self._send), Link(self._receive)
         self._pending: deque[Operation] = deque()
         configuration = SimpleNamespace(
-            cluster=log.cluster, voters=(), predecessor=b"", is_restored=False
+            cluster=log.cluster, voters=(), predecessor=log.predecessor, is_restored=False
         )
         executor = SimpleNamespace(configuration=configuration)
         state, self.client_id = SimpleNamespace(executor=executor, cluster=log.cluster), self.client

@@ -30,23 +30,23 @@ RECORD_BYTES_MAX: Final = 8_192
 """A cluster ID and the longest path."""
 
 
-class Record(NamedTuple):
+class SocketRecord(NamedTuple):
     """The store that a socket has served. Both fields are empty if the file is unusable."""
 
     cluster: str
     data_dir: str
 
 
-def _read_records(paths: Iterable[Path]) -> dict[Path, Record]:
+def _read_records(paths: Iterable[Path]) -> dict[Path, SocketRecord]:
     records = {}
     for path in paths:
         try:
             check_path(path, Role.FILE)
             cluster, _, data_dir = os.fsdecode(read_start(path, RECORD_BYTES_MAX)).partition("\n")
-            records[path] = Record(cluster, data_dir.removesuffix("\n"))
+            records[path] = SocketRecord(cluster, data_dir.removesuffix("\n"))
         except OSError:
             if os.path.lexists(path):
-                records[path] = Record("", "")
+                records[path] = SocketRecord("", "")
     return records
 
 
@@ -57,7 +57,7 @@ def _locate_records(addresses: Iterable[str]) -> list[Path]:
     return [Path(each + RECORD_SUFFIX).absolute() for each in paths]
 
 
-def _refuse(others: Mapping[Path, Record]) -> None:
+def _refuse(others: Mapping[Path, SocketRecord]) -> None:
     """Raise StorageError if there are any records of other stores."""
     for path, record in others.items():
         origin = f" from the data directory {record.data_dir}" if record.data_dir else ""
@@ -78,7 +78,7 @@ class FoundingGuard:
     def __init__(self, member: Member, explain_guess: Callable[[], str]) -> None:
         """`explain_guess` returns why the cluster's size is only a guess, or "" if it is known."""
         self._member, self._core, self._explain_guess = member, member.driver.core, explain_guess
-        self._records: dict[Path, Record] = {}
+        self._records: dict[Path, SocketRecord] = {}
         self._has_founded = False
         self._core.check_view = self._check_view
 
@@ -136,7 +136,7 @@ class FoundingGuard:
         configuration = self._core.state.executor.configuration
         if not (configuration and configuration.cluster):
             return False
-        record = Record(configuration.cluster.hex(), str(self._member.settings.data_dir))
+        record = SocketRecord(configuration.cluster.hex(), str(self._member.settings.data_dir))
         data = os.fsencode("".join(f"{each}\n" for each in record))
         for path in _locate_records(addresses):
             try:

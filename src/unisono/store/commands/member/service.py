@@ -289,6 +289,7 @@ class _Service:
             url = probe.display_address if probe else ""
             call = _replace_wildcard(self._python_call, member.settings.name)
             announce(self._addresses, call, self._data_dir, url, as_json=options.json)
+            failure: Exception | None = None
             takes_key = False
             try:
                 await self._work(member, probe)
@@ -303,7 +304,7 @@ class _Service:
                 if not takes_key:
                     self._is_stopping = True
                     self._running.readiness.stopping("")
-            if not takes_key:
+            if failure and not takes_key:
                 raise failure
 
     @asynccontextmanager
