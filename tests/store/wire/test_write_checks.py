@@ -46,6 +46,13 @@ class SignedNote(Note):
         self.text, self.author = text, author
 
 
+class SlottedNote(Note):
+    __slots__ = ("author",)
+
+    def __init__(self, text: str, author: str) -> None:
+        self.text, self.author = text, author
+
+
 class Base(msgspec.Struct):
     tenant: str
 
@@ -86,6 +93,11 @@ class Plain:
 @attrs.define
 class Extended(Plain):
     cents: int
+
+
+class Undeclared(Plain):
+    def __init__(self, tenant: str, cents: int) -> None:
+        self.tenant, self.cents = tenant, cents
 
 
 @dataclass
@@ -130,7 +142,12 @@ def check_nested(kind: Any, good: Any, bad: Any, message: str) -> None:
     [
         (Event, Renamed("a"), Payment("a", 1)),
         (frozenset[Event], {Event("a")}, {Event("a"), Payment("a", 1)}),
+        (frozenset[Event | None], {None, Event("a")}, {None, Event("a"), Payment("a", 1)}),
+        (set[tuple[Event, ...]], {(), (Event("a"),)}, {(), (Payment("a", 1),)}),
+        (set[tuple[Event | None]], {(None,), (Event("a"),)}, {(None,), (Payment("a", 1),)}),
         (Note, Note("a"), SignedNote("a", "ann")),
+        (Note, Note("a"), SlottedNote("a", "ann")),
+        (Plain, Plain("a"), Undeclared("a", 1)),
         (Base, Base("a"), Derived("a", 1)),
         (Row, Row("a"), LongRow("a", 1)),
         (Plain, Plain("a"), Extended("a", 1)),
@@ -180,6 +197,14 @@ class Checked:
     count: int = attrs.field(validator=attrs.validators.gt(0))
 
 
+@dataclass
+class Asserted:
+    count: int
+
+    def __post_init__(self) -> None:
+        assert self.count > 0
+
+
 class WithMeta(BaseModel):
     count: Annotated[int, msgspec.Meta(gt=0)]
 
@@ -215,6 +240,7 @@ def corrupt(record: Any) -> Any:
         (Defaulted, Defaulted(1), Defaulted(-1)),
         (Validated, Validated(1), corrupt(Validated(1))),
         (Checked, Checked(1), corrupt(Checked(1))),
+        (Asserted, Asserted(1), corrupt(Asserted(1))),
         (WithMeta, WithMeta(count=1), WithMeta(count=-1)),
         (Tree, Tree(1, [Tree(1)]), Tree(1, [Tree(1, [Tree(-1)])])),
         (Counted, Counted(1), Counted(-1)),

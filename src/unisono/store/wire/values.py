@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import fields, is_dataclass
 from enum import Enum
 from functools import cache, cached_property, lru_cache
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import msgspec
 from msgspec import UNSET, Struct
@@ -165,8 +165,8 @@ class Schema:
             parsed = msgspec.convert(
                 plain, self._type, builtin_types=_NOT_FROM_STRINGS, dec_hook=_build_custom
             )
-        except (msgspec.ValidationError, UnicodeError) as error:
-            raise UsageError(f"the value is not a valid {self._name}: {error}") from error
+        except Exception as error:  # a `__post_init__` or validator may raise anything
+            raise self._explain_invalid(error) from error
         if is_stored:
             self._check_write(value, parsed)
         if parsed == value:
@@ -190,7 +190,11 @@ class Schema:
             if self._check is not None:
                 self._check(parsed)
         except Exception as error:  # the application's validators have run
-            raise UsageError(f"the value is not a valid {self._name}: {error}") from error
+            raise self._explain_invalid(error) from error
+
+    def _explain_invalid(self, error: Exception) -> UsageError:
+        reason = error if isinstance(error, ValueError | msgspec.ValidationError) else repr(error)
+        return UsageError(f"the value is not a valid {self._name}: {reason}")
 
     def from_plain(self, plain: Any) -> Any:
         """Build an instance of this type. Raises UsageError if `plain` does not fit."""
@@ -319,14 +323,38 @@ def _find_dropped_field(value: Any, parsed: Any) -> str:
     if _SCALARS.issuperset(map(type, written)):
         return ""
     if isinstance(written, set | frozenset) or isinstance(read, set | frozenset):
-        for each in written:  # they have no order, so any element that has its fields will do
-            if read and all(_find_dropped_field(each, other) for other in read):
-                return "[*]" + _find_dropped_field(each, next(iter(read)))
-        return ""
+        return _compare_elements(written, read)
     for index, (each, other) in enumerate(zip(written, read, strict=False)):
         if type(each) not in _SCALARS and (path := _find_dropped_field(each, other)):
             return f"[{index}]{path}"
     return ""
+
+
+def _compare_elements(written: Iterable[Any], read: Iterable[Any]) -> str:
+    """Compare sets. They have no order, so any element that has the fields of another will do."""
+    for each in written:
+        path = ""
+        for other in read:
+            if _has_room(each, other) and not (path := _find_dropped_field(each, other)):
+                break
+        if path:
+            return f"[*]{path}"
+    return ""
+
+
+def _has_room(value: Any, other: Any) -> bool:
+    """Return False if `value` has a record or a container where `other` has none, or is longer."""
+    written, read = _open_fields(value), _open_fields(other)
+    if not isinstance(written, _CONTAINERS):
+        return True
+    if not isinstance(read, _CONTAINERS) or isinstance(written, dict) != isinstance(read, dict):
+        return False
+    if isinstance(written, dict) and isinstance(read, dict):
+        return all(_has_room(each, read[name]) for name, each in written.items() if name in read)
+    if isinstance(read, set | frozenset):
+        return all(any(_has_room(each, x) for x in read) for each in written)
+    is_long_enough = len(written) <= len(read) or isinstance(other, Struct)
+    return is_long_enough and all(map(_has_room, written, read))
 
 
 def _compare_fields(value: Any, parsed: Any, written: dict[Any, Any], read: dict[Any, Any]) -> str:
@@ -335,9 +363,9 @@ def _compare_fields(value: Any, parsed: Any, written: dict[Any, Any], read: dict
             read = dict(zip(written, read.values(), strict=False))  # the keys have been converted
         else:
             return "." + next(str(name) for name in written if name not in read)
-    kind = type(value)
-    if kind is not type(parsed) and is_dataclass(parsed):  # a subclass need not be a dataclass
-        for name in getattr(value, "__dict__", ()):
+    kind, declared = type(value), cast("Any", type(parsed))
+    if kind is not declared and _list_attributes(declared) is not None:
+        for name in _list_instance_attributes(value):  # a subclass need not declare its fields
             if not (name.startswith("_") or hasattr(parsed, name) or _is_cached(kind, name)):
                 return f".{name}"
     if not _SCALARS.issuperset(map(type, written.values())):
@@ -350,6 +378,11 @@ def _compare_fields(value: Any, parsed: Any, written: dict[Any, Any], read: dict
             if isinstance(dumped, dict) and name not in dumped and each != read[name]:
                 return f".{name}"
     return ""
+
+
+def _list_instance_attributes(value: Any) -> list[str]:
+    slots = (x for each in type(value).__mro__ for x in vars(each).get("__slots__", ()))
+    return [*getattr(value, "__dict__", ()), *(name for name in slots if hasattr(value, name))]
 
 
 def _is_cached(kind: type, name: str) -> bool:
