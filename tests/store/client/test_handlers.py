@@ -57,12 +57,15 @@ def test_blocking_refuses_a_handler_before_the_first_job(tmp_path: Path) -> None
 
 
 async def test_no_job_ends_an_asyncio_consumer_but_its_cancellation_does(tmp_path: Path) -> None:
-    has_reached_the_last = asyncio.Event()
+    has_reached_the_last, failing = asyncio.Event(), ["task group", "subtask", "group", "exit"]
 
     async def handle(kind: str) -> None:
         if kind == "subtask":
             (subtask := asyncio.create_task(asyncio.sleep(60))).cancel()
             await subtask
+        elif kind == "task group":
+            async with asyncio.TaskGroup() as group:
+                group.create_task(asyncio.to_thread(int, "x"))
         elif kind == "group":
             raise BaseExceptionGroup("subtasks", [asyncio.CancelledError()])
         elif kind == "exit":
@@ -75,11 +78,11 @@ async def test_no_job_ends_an_asyncio_consumer_but_its_cancellation_does(tmp_pat
 
     async with unisono.embedded("queue", data_dir=tmp_path) as cluster:
         jobs = await cluster.open("survived", unisono.Queue[str])
-        for kind in ("subtask", "group", "exit", "nothing to await", "last"):
+        for kind in (*failing, "nothing to await", "last"):
             await jobs.put(kind, attempts=1)
         consumer = asyncio.create_task(jobs.consume(dispatch))
         await has_reached_the_last.wait()
-        assert [job.value async for job in jobs.failed()] == ["subtask", "group", "exit"]
+        assert [job.value async for job in jobs.failed()] == failing
         assert await jobs.count() == 1
         consumer.cancel()
         with pytest.raises(asyncio.CancelledError):

@@ -21,8 +21,15 @@ class Interruptions:
 
     def __init__(self) -> None:
         self._pid = os.getpid()
-        self._cancellations = _count_cancellations()
+        self._cancellations = 0
         self._handlers = _list_signal_handlers()  # one may remove itself before it raises
+
+    def begin_job(self) -> None:
+        """Disregard the cancellations that earlier jobs have absorbed.
+
+        Before Python 3.13, a `TaskGroup` whose subtask fails can leave one counted for good.
+        """
+        self._cancellations = _count_cancellations()
 
     def include(self, error: BaseException) -> bool:
         """Return True if an error that has ended a handler must also end its consumer."""

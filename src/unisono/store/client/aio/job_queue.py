@@ -231,6 +231,7 @@ class Queue(Generic[V]):
         interruptions = Interruptions()
         deadline_ms, stop = _to_deadline_ms(deadline), check_stop(stop)
         while await self._consumer.find_ready((), inf, stop) and not TERMINATION.is_pending:
+            interruptions.begin_job()  # a cancellation that is still pending ends the request
             with TERMINATION.postponed() if stop is None else nullcontext():
                 for job, reservation in await self._consumer.request(None, deadline_ms, inf, stop):
                     try:

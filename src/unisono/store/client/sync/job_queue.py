@@ -228,6 +228,7 @@ class Queue(Generic[V]):
         interruptions = Interruptions()
         deadline_ms, stop = _to_deadline_ms(deadline), check_stop(stop)
         while self._consumer.find_ready((), inf, stop) and not TERMINATION.is_pending:
+            interruptions.begin_job()  # a cancellation that is still pending ends the request
             with TERMINATION.postponed() if stop is None else nullcontext():
                 for job, reservation in self._consumer.request(None, deadline_ms, inf, stop):
                     try:
