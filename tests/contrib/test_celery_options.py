@@ -28,7 +28,7 @@ def open_channel(**options: Any) -> Iterator[Any]:
 
 def test_guide_accounts_for_every_option() -> None:
     section = GUIDE.read_text().partition("## Transport options\n")[2].partition("\n## ")[0]
-    for name in *redis.Channel.from_transport_options, *RULES, "polling_interval":
+    for name in *redis.SentinelChannel.from_transport_options, *RULES, "polling_interval":
         assert f"`{name}`" in section or f"`{name.partition('_')[0]}_*`" in section, name
     assert RULES.keys() >= {*virtual.Channel.from_transport_options}
 
