@@ -141,20 +141,21 @@ def report_rates(options: argparse.Namespace) -> None:
 
 
 def report_claims(options: argparse.Namespace) -> None:
-    """Compare the rates with early and late acknowledgement, and those of another tree."""
-    trees = {"this tree": ROOT} | ({"baseline": options.baseline} if options.baseline else {})
-    for mode, is_early in ("early", "1"), ("late", ""):
+    """Compare late acknowledgement with early, and with that of another tree."""
+    rivals = {"early": (ROOT, "1")}
+    if options.baseline:
+        rivals["late in the baseline"] = options.baseline, ""
+    for rival, (tree, is_early) in rivals.items():
         with ExitStack() as stack:
-            start = partial(deploy, stack, report.CURRENT, options.plan, BENCH_ACKS_EARLY=is_early)
-            systems = {x: start(tree=trees[x]) for x in trees}
+            start = partial(deploy, stack, report.CURRENT, options.plan)
+            systems = {"late": start(), rival: start(tree=tree, BENCH_ACKS_EARLY=is_early)}
             for load, size in LOADS.items():
                 run = partial(Deployment.measure_rate, size=size, seconds=options.seconds)
                 runs = alternate(systems, run, options.repeats)
                 rates = {name: [each["tasks/s"] for each in runs[name]] for name in runs}
-                parts = [f"{name} {statistics.median(rates[name]):.0f}/s" for name in rates]
-                if options.baseline:
-                    parts.append(Ratio.of(rates["this tree"], rates["baseline"]).describe())
-                print(f"{mode} acknowledgement, {load}: {', '.join(parts)}", flush=True)
+                medians = ", ".join(f"{x} {statistics.median(rates[x]):.0f}/s" for x in rates)
+                ratio = Ratio.of(rates["late"], rates[rival]).describe()
+                print(f"{load}: {medians}; the first divided by the second: {ratio}", flush=True)
 
 
 def report_takeover(options: argparse.Namespace) -> None:
