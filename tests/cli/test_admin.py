@@ -2,6 +2,7 @@
 
 import io
 import json
+import re
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -117,6 +118,33 @@ def test_live_and_offline_inspection_agree(
     inspect(data_dir, "unknown")
     inspect(tmp_path / "backup", "unknown")
     assert read_files(data_dir) == files
+
+
+def test_every_name_that_a_client_can_create_is_shown_and_deleted(
+    store: Store, node: blocking.Cluster, data_dir: Path
+) -> None:
+    for name in "a\xa0b", "a\tb\n", "-x", "x" * 1_024:
+        node.open(name, Dict).set("key", 1)
+        assert json.loads(store("show", "--json", "--", data_dir, name).out) == {"key": 1}
+        assert store("delete-object", data_dir, "--yes", "--", name).status == 0
+    assert [each.name for each in node.admin.objects()] == ["orders"]
+
+
+@pytest.mark.parametrize(
+    ("last_lines", "cause"),
+    [
+        (b"caf\xe9", "list:2: .*UTF-8"),
+        (b"x" * 321, "list:2: .*320 bytes"),
+        (b"\n".join(b"%d" % each for each in range(4_096)), "4097 entries"),
+    ],
+    ids=["encoding", "length", "count"],
+)
+def test_wrong_file_revokes_nothing(
+    store: Store, node: blocking.Cluster, data_dir: Path, last_lines: bytes, cause: str
+) -> None:
+    (file := data_dir.with_name("list")).write_bytes(b"web\n" + last_lines)
+    assert re.search(cause, store("revocations", data_dir, "--import", file).err)
+    assert not node.admin.revocations()
 
 
 @pytest.mark.long

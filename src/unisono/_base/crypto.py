@@ -22,6 +22,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 
 from unisono._base.errors import UsageError
 from unisono._base.ids import Buffer
+from unisono._base.text import decode_text
 
 AUTHKEY_BYTES_MIN: Final = 128
 AUTHKEY_BYTES_MAX: Final = 4096
@@ -86,7 +87,7 @@ def expand_hex_key(raw: bytes) -> bytes:
 
     Case and surrounding white space are ignored. Any other input is returned unchanged.
     """
-    digits = raw.strip().lower()
+    digits = decode_text(raw).encode(errors="replace").strip().lower()
     if len(raw) >= AUTHKEY_BYTES_MIN or not _HEX_KEY.fullmatch(digits):
         return raw
     root = hmac_sha256(_SALT, digits)

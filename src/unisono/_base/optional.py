@@ -3,16 +3,17 @@
 They name the dependency itself and never an extra of Unisono, which is not on the package index.
 """
 
-import shlex
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib.util import find_spec
 
+from unisono._base.text import format_command
+
 
 def describe_missing(package: str) -> str:
     """Say that `package` is required, and how to install it for the running interpreter."""
-    command = shlex.join([sys.executable, "-m", "pip", "install", package])
+    command = format_command("", sys.executable, "-m", "pip", "install", package)
     return f"the {package} package is required: install it for this Python, as with `{command}`"
 
 

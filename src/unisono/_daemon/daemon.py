@@ -29,6 +29,7 @@ from unisono._base.config.grammar import ConfigErrors
 from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.errors import AddressUnavailable, ConfigError, UnisonoError
 from unisono._base.log_events import STOPPED_BY_SIGNAL, Level, Log, LogEvent
+from unisono._base.text import format_command
 from unisono._daemon.instance import Instance
 from unisono._daemon.logs import DaemonLog, failure_text
 from unisono._daemon.readiness import READY_TIMEOUT_SECONDS, Readiness
@@ -229,7 +230,7 @@ class Daemon:
         except OSError as error:
             text = (
                 f"state directory {directory} cannot be created ({error.strerror}); "
-                f"run `mkdir -p {directory}` as root, or set {option}"
+                f"run `{format_command('mkdir -p', directory)}` as root, or set {option}"
             )
             raise StartupError(text, STATUS_NO_STATE_DIR) from error
         if problem := explain_distrust(directory, Role.DIRECTORY, files):

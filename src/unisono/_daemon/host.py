@@ -3,6 +3,7 @@
 These implement the interfaces in `unisono.engine.config.hosts`, which performs no I/O itself.
 """
 
+import errno
 import grp
 import ipaddress
 import os
@@ -13,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from unisono._os.linux.interfaces import LocalAddress, local_addresses
+from unisono._os.text_file import read_text
 from unisono._os.trusted_path import Role, explain_distrust
 
 UIDGID_FILES_MAX: Final = 1_024
@@ -83,8 +85,8 @@ def _with_zone(entry: LocalAddress) -> str:
 def read_uidgid_files(config_file: str) -> list[tuple[str, str]]:
     """Return the path and content of each file in the uidgid.d next to `config_file`.
 
-    Unreadable files are skipped. As in Corosync, if `config_file` is a symlink, the directory is
-    looked up next to the link rather than its target.
+    Unreadable files are skipped, but one that is too large raises OSError. As in Corosync, if
+    `config_file` is a symlink, the directory is looked up next to the link rather than its target.
     """
     results = []
     try:
@@ -94,9 +96,10 @@ def read_uidgid_files(config_file: str) -> list[tuple[str, str]]:
     for path in names[:UIDGID_FILES_MAX]:
         try:
             if path.is_file():
-                results.append((str(path), path.read_text(errors="surrogateescape")))
-        except OSError:
-            continue
+                results.append((str(path), read_text(path)))
+        except OSError as error:
+            if error.errno == errno.EFBIG:
+                raise
     return results
 
 

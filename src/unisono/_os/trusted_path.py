@@ -10,7 +10,6 @@ An `UntrustedPath` error names its remedy, and `errno_hint` adds one to other fi
 import errno
 import os
 import re
-import shlex
 import stat
 import struct
 import sys
@@ -21,6 +20,8 @@ from functools import cache
 from itertools import chain, count
 from pathlib import Path
 from typing import Final
+
+from unisono._base.text import format_command
 
 LINKS_MAX: Final = 40
 _PUBLIC: Final = ("/tmp", "/var/tmp", "/dev/shm", "/run/lock")  # noqa: S108  # never volumes
@@ -227,7 +228,8 @@ class _Walk:
         else:
             is_safe = self._trusts_group(status.st_gid) and self._trusts_acl(path)
         if not is_safe:
-            remedy = "use a subdirectory" if is_sticky else f"run chmod go-w {_quote(path)}"
+            command = format_command("chmod go-w", path)
+            remedy = "use a subdirectory" if is_sticky else f"run {command}"
             raise UntrustedPath(
                 f"{path} is writable by other users (mode {stat.S_IMODE(mode):04o}, group "
                 f"{status.st_gid}): {remedy}"
@@ -243,7 +245,8 @@ class _Walk:
         if group and group in self._groups:  # fsGroup gets access to all files of a volume
             forbidden = stat.S_IRWXO
         if status.st_mode & forbidden:
-            remedy = _SECRET_MOUNT_ADVICE if is_mounted else f"run chmod 0400 {_quote(path)}"
+            command = format_command("chmod 0400", path)
+            remedy = _SECRET_MOUNT_ADVICE if is_mounted else f"run {command}"
             mode = stat.S_IMODE(status.st_mode)
             raise UntrustedPath(f"{path} is accessible to other users (mode {mode:04o}): {remedy}")
         if status.st_uid not in {0, os.geteuid()}:
@@ -287,15 +290,11 @@ class _ServerWalk(_Walk):
 
 def _wrong_owner(path: Path, status: os.stat_result) -> UntrustedPath:
     user = os.geteuid()
-    command = f"chown {'-h ' * stat.S_ISLNK(status.st_mode)}{user or 'root'} {_quote(path)}"
+    command = format_command("chown" + " -h" * stat.S_ISLNK(status.st_mode), user or "root", path)
     return UntrustedPath(
         f"{path} is owned by uid {status.st_uid}, expected root or the current user: use another "
         f"path, run as its owner, or if you trust its contents, run {command}"
     )
-
-
-def _quote(path: Path) -> str:
-    return shlex.quote(str(path))
 
 
 @cache

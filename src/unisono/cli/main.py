@@ -11,6 +11,7 @@ from contextlib import suppress
 from importlib import import_module
 from typing import Final, NamedTuple, NoReturn
 
+from unisono._base.text import format_command
 from unisono._base.version import VERSION
 from unisono._os.command import EXIT_USAGE, run_command
 
@@ -154,7 +155,7 @@ def _explain(group: str, word: str | None) -> int:
     # A command outside the group is worth suggesting only under its exact name.
     names = {x.split()[-1]: x for x in COMMANDS if x.startswith(group) or x.split()[-1] == word}
     if word in SUGGESTED_VERBS:
-        hint = f"did you mean `unisono admin {word}`?"
+        hint = f"did you mean `{format_command('unisono admin', word)}`?"
     elif matches := get_close_matches(word, names, n=1):
         name = names[matches[0]]
         hint = f"did you mean `unisono {name}{'' if COMMANDS[name].module else ' --help'}`?"

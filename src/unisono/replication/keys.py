@@ -9,6 +9,7 @@ from typing import Final, Generic, TypeVar
 
 from unisono._base.crypto import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN
 from unisono._base.errors import ConfigError
+from unisono._base.text import format_command
 from unisono._os.linux.key_file import MissingKeyFile, read_cluster_keys, read_key_file
 
 READ_SECONDS_MAX: Final = 0.25
@@ -72,7 +73,8 @@ def read_group_keys(path: Path) -> tuple[bytes, ...]:
     try:
         return tuple(read_cluster_keys(path, _read_key).values())
     except MissingKeyFile as error:
-        hint = f"copy it from another node, or generate it with `unisono auth keygen -k {path}`"
+        command = format_command("unisono auth keygen -k", path)
+        hint = f"copy it from another node, or generate it with `{command}`"
         raise ConfigError(f"{error}: {hint}") from error
 
 

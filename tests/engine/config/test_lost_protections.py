@@ -2,6 +2,7 @@
 
 from tests.engine.config.texts import conf, errors_of, node, read
 from tests.support.cases import in_one_test
+from unisono._base.text import decode_text
 
 PROVIDER = "provider: corosync_votequorum"
 CRYPTO = "crypto_cipher: aes256\ncrypto_hash: sha256"
@@ -71,5 +72,5 @@ def test_harmless_mistake_is_accepted(text: str) -> None:
 
 def test_byte_order_mark_hides_no_section() -> None:
     text = f"quorum {{\n{PROVIDER}\n}}\n{conf()}"
-    assert read(text.encode("utf-8-sig")).settings.quorum.votequorum
+    assert read(decode_text(text.encode("utf-8-sig"))).settings.quorum.votequorum
     assert any("UTF-8" in error for error in errors_of(text.encode("utf-16")))

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from tests.support.cases import in_one_test
 from unisono._base.config.grammar import ConfigErrors
 from unisono._base.limits import CONFIG_BYTES_MAX
+from unisono._base.text import decode_text
 from unisono.fencing.core import configuration
 from unisono.fencing.core.configuration import load, parse_syntax
 from unisono.fencing.core.schema import (
@@ -249,7 +250,7 @@ def test_ignored_part_that_changes_nothing_is_accepted(text: str) -> None:
 
 def test_byte_order_mark_hides_no_section() -> None:
     text = f"groups {{ {GROUP} }} {MINIMAL}"
-    assert load(f"\ufeff{text}", "f") == load(text, "f")
+    assert load(decode_text(text.encode("utf-8-sig")), "f") == load(text, "f")
     assert "UTF-8" in errors_of(text.encode("utf-16").decode(errors="surrogateescape"))[0]
 
 

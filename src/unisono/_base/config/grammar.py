@@ -9,7 +9,6 @@ The parser knows no section or key names, with one exception: a malformed line t
 never quoted in an error, because it may contain the cluster key.
 """
 
-from codecs import BOM_UTF8
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple, NoReturn
 
@@ -94,7 +93,7 @@ def parse(text: str | bytes, file: str) -> ParsedFile:
     if len(data) > CONFIG_BYTES_MAX:
         parser.add_error(1, f"file is too large: {len(data)} bytes (maximum {CONFIG_BYTES_MAX})")
         return parser.parsed
-    lines = data.removeprefix(BOM_UTF8).split(b"\n")
+    lines = data.split(b"\n")
     if not lines[-1]:
         lines.pop()
     for number, line in enumerate(lines, 1):

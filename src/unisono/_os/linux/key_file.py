@@ -19,6 +19,7 @@ from typing import Final
 
 from unisono._base.crypto import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN, expand_hex_key
 from unisono._base.errors import ConfigError, UsageError
+from unisono._base.text import format_command
 from unisono._os.linux.files import sync_directory, write_atomically
 from unisono._os.trusted_path import Role, UntrustedPath, check_path, explain_distrust
 
@@ -117,7 +118,7 @@ def check_config_file(path: Path, *, allows_readers: bool) -> None:
         if status.st_mode & _OTHERS_READ and not allows_readers:
             raise ConfigError(
                 f"{path} contains totem.key and is readable by other users (mode "
-                f"{stat.S_IMODE(status.st_mode):04o}): run chmod 0600 {path}"
+                f"{stat.S_IMODE(status.st_mode):04o}): run {format_command('chmod 0600', path)}"
             )
         check_path(path, Role.FILE, on_behalf=allows_readers)
     except UntrustedPath as error:

@@ -16,7 +16,6 @@ from typing import Final, NamedTuple
 
 from unisono._base.config.grammar import ConfigErrors
 from unisono._base.errors import ConfigError, StorageError, UnisonoError
-from unisono._base.limits import CONFIG_BYTES_MAX
 from unisono._base.log_events import Level
 from unisono._base.version import VERSION
 from unisono._daemon.arguments import DaemonParser, exit_statuses
@@ -34,6 +33,7 @@ from unisono._daemon.host import SystemResolver, warn_of_untrusted
 from unisono._os.blocking_calls import BlockingCalls
 from unisono._os.linux.files import create_directory
 from unisono._os.linux.memory import disable_core_dumps
+from unisono._os.text_file import read_text
 from unisono._os.trusted_path import Role, explain_distrust
 from unisono.ais.daemon.service import AisService, LogFunction
 from unisono.ais.daemon.storage import STATE_DIR, find_state_dir
@@ -108,8 +108,7 @@ def read_configuration(path: Path, directory: Path) -> Configuration:
         ConfigErrors: If a file is unreadable or invalid.
     """
     try:
-        with path.open("rb") as stream:
-            text = stream.read(CONFIG_BYTES_MAX + 1)
+        text = read_text(path)
     except OSError as error:
         raise ConfigErrors([f"cannot read {path}: {error.strerror}"]) from error
     settings, warnings = load(text, str(path), SystemResolver())

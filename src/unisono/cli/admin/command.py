@@ -21,6 +21,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from unisono._base.errors import StorageError, UnisonoError, UsageError
 from unisono._base.levels import Levels
 from unisono._base.limits import MIB
+from unisono._base.text import format_command
 from unisono._os.command import (
     EXIT_FAILED,
     EXIT_UNHEALTHY,
@@ -32,6 +33,7 @@ from unisono._os.command import (
 )
 from unisono._os.linux.control_client import NotRunning
 from unisono._os.table import format_table
+from unisono._os.text_file import read_text
 from unisono.cli.admin.requests import download, has_member, reach_member, request
 from unisono.cli.doctor.store_rules import format_wait
 from unisono.cli.main import list_commands
@@ -46,6 +48,7 @@ from unisono.replication.storage.backup_file import (
     save_backup,
 )
 from unisono.replication.storage.records import storage_errors
+from unisono.store.client.remote.requests import encode_name
 from unisono.store.client.url import DATA_DIR_VARIABLE
 from unisono.store.commands.client_command import (
     add_location,
@@ -55,8 +58,10 @@ from unisono.store.commands.client_command import (
     find_url,
     has_location,
 )
+from unisono.store.limits import REVOCATION_BYTES_MAX, REVOCATIONS_MAX
 from unisono.store.server.admin import offline
 from unisono.store.server.admin.json_values import to_json
+from unisono.store.server.admin.live import read_revocation
 from unisono.store.server.admin.overview import MemoryQuota
 from unisono.store.state.catalog import ObjectInfo, ObjectPage
 
@@ -221,6 +226,9 @@ class _VerbParser(argparse.ArgumentParser):
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
         if self._is_parsing:  # before Python 3.12.8, the call below comes back here
             return super().parse_known_args(args, namespace)
+        # The call below also drops a `--` that no operand precedes, as in `show -- -name`.
+        if "--" in args and not (plain := super().parse_known_args(args, namespace))[1]:
+            return plain
         self._is_parsing = True
         try:
             return self.parse_known_intermixed_args(args, namespace)
@@ -236,7 +244,8 @@ def _add_arguments(verb: argparse.ArgumentParser, operands: list[str], options: 
         operands = operands[1:]
     for name in operands:
         metavar, text = _OPERANDS[name]
-        kind = Path if metavar in {"PATH", "DIR", "FILE"} else _printable_text
+        text_kind = _object_name if name == "object" else _printable_text
+        kind = Path if metavar in {"PATH", "DIR", "FILE"} else text_kind
         count = "?" if metavar in {"PATH", "DIR"} else None
         verb.add_argument(
             "path" if count else name, nargs=count, type=kind, metavar=metavar, help=text
@@ -259,6 +268,14 @@ def _add_arguments(verb: argparse.ArgumentParser, operands: list[str], options: 
         )
     if "timeout" in options:
         add_timeout(verb, TIMEOUT_SECONDS, "the cluster")
+
+
+def _object_name(argument: str) -> str:
+    try:
+        encode_name(argument)
+    except UsageError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+    return argument
 
 
 def _printable_text(argument: str) -> str:
@@ -469,7 +486,8 @@ def _revoke(options: Namespace) -> _Outcome:
     if options.source:
         entry = name_credentials(options.source, entry)
     elif entry.endswith(".pem") and os.path.lexists(entry) and not options.undo:
-        raise UsageError(f"{entry} is a file: pass the client's name, or `NAME --only {entry}`")
+        remedy = format_command("NAME --only", entry)
+        raise UsageError(f"{entry} is a file: pass the client's name, or `{remedy}`")
     request(options, "unrevoke" if options.undo else "revoke", (entry,), type(None))
     return _list_revocations(options)
 
@@ -484,11 +502,27 @@ def _dismiss(options: Namespace) -> _Outcome:
 
 def _revocations(options: Namespace) -> _Outcome:
     if options.source:
-        with storage_errors("read", options.source):
-            lines = options.source.read_text(errors="replace").splitlines()
-        for entry in filter(None, map(str.strip, lines)):
+        for entry in _read_revocations(options.source):
             request(options, "revoke", (entry,), type(None))
     return _list_revocations(options)
+
+
+def _read_revocations(path: Path) -> list[str]:
+    """Check the whole file first, so that a wrong one revokes nothing."""
+    with storage_errors("read", path):
+        text = read_text(path, 2 * REVOCATIONS_MAX * REVOCATION_BYTES_MAX)
+    lines = enumerate(map(str.strip, text.splitlines()), 1)
+    entries = {line: number for number, line in lines if line}
+    for line, number in entries.items():
+        if not line.isprintable():
+            raise UsageError(f"{path}:{number}: expected a client's name; the file must be UTF-8")
+        try:
+            read_revocation(line)
+        except UsageError as error:
+            raise UsageError(f"{path}:{number}: {error}") from None
+    if len(entries) > REVOCATIONS_MAX:
+        raise UsageError(f"{path} has {len(entries)} entries (maximum {REVOCATIONS_MAX})")
+    return [*entries]
 
 
 def _list_revocations(options: Namespace) -> _Outcome:

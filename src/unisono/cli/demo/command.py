@@ -1,6 +1,5 @@
 """Entry point of `unisono dev demo`."""
 
-import shlex
 import shutil
 import sys
 from collections.abc import Sequence
@@ -8,6 +7,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Final
 
+from unisono._base.text import format_command
 from unisono._os.command import CommandParser
 from unisono.cli.demo.scenario import Scenario, play
 
@@ -75,4 +75,4 @@ def _advise_activation() -> str:
         return ""
     if script.is_relative_to(Path.cwd()):
         script = script.relative_to(Path.cwd())
-    return f", after `. {shlex.quote(str(script))}`"
+    return f", after `{format_command('.', script)}`"

@@ -13,6 +13,7 @@ from typing import Final
 
 from unisono._base.errors import UnisonoError
 from unisono._base.ids import MS
+from unisono._base.text import format_command
 from unisono._os.command import CommandParser, between, report_error
 from unisono.cli.demo.local_cluster import (
     ChildProcess,
@@ -136,10 +137,10 @@ def usage_hints(daemons: Sequence[Daemon]) -> Iterator[str]:
     yield "The cluster is up. In another terminal:"
     yield ""
     if sys.prefix != sys.base_prefix and not _is_on_default_path():
-        yield f"  . {sys.prefix}/bin/activate"
+        yield "  " + format_command(".", f"{sys.prefix}/bin/activate")
     if os.environ.get(URL_VARIABLE):
         yield f"  unset {URL_VARIABLE}"
-    yield f"  export UNISONO_INSTANCE={daemons[0].directory}"
+    yield "  " + format_command("export", f"UNISONO_INSTANCE={daemons[0].directory}")
     yield "  unisono status"
     yield "  unisono view                       (opens in a browser)"
     yield "  unisono group listen chat"

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Final, TypedDict
 from msgspec import to_builtins
 
 from unisono._base.errors import UnisonoError
+from unisono._base.text import format_command
 from unisono._os.command import EXIT_FAILED, CommandParser, between, printable, report_error
 from unisono._os.process_identity import boot_id, start_ticks
 from unisono.blackbox.dump import PRIORITIES, Entry
@@ -388,7 +389,7 @@ def format_last_minute(minute: LastMinute) -> Iterator[str]:
         clock = time.strftime("%H:%M:%S", time.localtime(seconds))
         more = f" [{moment['omitted']} more like this omitted]" if moment["omitted"] else ""
         yield f"  {clock}.{millis:03d}  {printable(moment['text'])}{more}"
-    yield f"For details, run `unisono blackbox {printable(minute['file'])}`."
+    yield f"For details, run `{format_command('unisono blackbox', minute['file'])}`."
     yield ""
 
 

@@ -32,6 +32,7 @@ from unisono._daemon.host import LocalHost, SystemResolver
 from unisono._daemon.instance import Instance
 from unisono._os.command import find_program
 from unisono._os.linux.process import lock_holder
+from unisono._os.text_file import read_text
 from unisono.ais import blocking
 from unisono.ais.commands.command import list_objects
 from unisono.ais.paths import ais_status_endpoint
@@ -330,8 +331,8 @@ def _belongs_to_fence_virtd(config: Path) -> bool:
     is_enabled = any(UNITS_DIRECTORY.glob(f"*/{FENCING.unit}.service"))
     # An empty directory is left by a start that failed, for example for want of the stock key.
     has_run = os.access(FENCED_STATE_DIR / "format.json", os.F_OK)
-    text = config.read_bytes() if os.access(config, os.R_OK) else b""
-    has_own_keys = re.search(rb"(?m)^[^#\n]*\b(single_host\s*=|cluster\s*\{)", text)
+    text = read_text(config) if os.access(config, os.R_OK) else ""
+    has_own_keys = re.search(r"(?m)^[^#\n]*\b(single_host\s*=|cluster\s*\{)", text)
     return not (is_enabled or has_run or has_own_keys)
 
 
@@ -469,7 +470,7 @@ def _load_config(config: Path, *, as_corosync: bool) -> LoadedConfig:
         down = [item for item in query("ip", "address") if "UP" not in item["flags"]]
         entries = [entry for interface in down for entry in interface["addr_info"]]
         host.addresses = [*host.addresses, *(entry["local"] for entry in entries)]
-    text, resolver = config.read_bytes(), SystemResolver()
+    text, resolver = read_text(config), SystemResolver()
     return load(text, str(config), (), resolver, host, environ=os.environ, as_corosync=as_corosync)
 
 

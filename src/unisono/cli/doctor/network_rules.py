@@ -8,6 +8,7 @@ import math
 from collections.abc import Collection, Iterator
 from typing import Final
 
+from unisono._base.text import format_command
 from unisono.cli.doctor.evidence import Evidence, Period
 from unisono.cli.doctor.host_network import Extent, HostNetwork, LocalLink, Packet, Verdict
 from unisono.cli.doctor.report import Cause, Finding, attempt
@@ -77,7 +78,8 @@ class _LinkRules:
             remedy = "Restore the address (see `ip address`), or correct the nodelist"
             yield self._finding(Cause.INTERFACE_MISSING, link.peers, text, remedy)
         elif not link.has_carrier:
-            state, remedy = "is set down", f"Run `ip link set {link.device} up`"
+            command = format_command("ip link set", link.device, "up")
+            state, remedy = "is set down", f"Run `{command}`"
             if "UP" in link.interface["flags"]:
                 state, remedy = "has no carrier", "Check its cable and its switch port"
             text = f"Interface {link.device} of {self._host} with {subject}, {state}"
@@ -117,10 +119,8 @@ class _LinkRules:
                 problems.setdefault(problem, []).append(node)
         for problem, nodes in problems.items():
             text = f"On link {link.number}, {self._host} {problem} to {self._evidence.names(nodes)}"
-            remedy = (
-                f"Check `ip route get {link.peers[nodes[0]]} from {link.address}`, `ip rule` and "
-                f"the prefix length of {link.device}"
-            )
+            command = format_command("ip route get", link.peers[nodes[0]], "from", link.address)
+            remedy = f"Check `{command}`, `ip rule` and the prefix length of {link.device}"
             yield self._finding(Cause.ROUTE, nodes, text, remedy)
 
     def _describe_detour(self, node: int) -> str:
@@ -141,7 +141,7 @@ class _LinkRules:
         link = self._link
         if "NOARP" in link.interface["flags"] and self._suspect and any(link.owners.values()):
             text = f"ARP is switched off on interface {link.device} of {self._host[:-1]}"
-            remedy = f"Run `ip link set {link.device} arp on`"
+            remedy = f"Run `{format_command('ip link set', link.device, 'arp', 'on')}`"
             yield self._finding(Cause.ROUTE, self._suspect, text, remedy)
         entries = {entry["dst"]: entry for entry in link.neighbours if "lladdr" in entry}
         for node in sorted(self._down):
@@ -155,7 +155,7 @@ class _LinkRules:
             )
             if owners and entry["lladdr"] not in owners:
                 text = f"On link {link.number}, {text}, but that node is at {min(owners)}"
-                remedy = f"Run `ip neighbour del {address} dev {link.device}`"
+                remedy = f"Run `{format_command('ip neighbour del', address, 'dev', link.device)}`"
                 yield self._finding(Cause.ROUTE, [node], text, remedy)
             elif is_static and not owners and node in self._suspect:
                 self._evidence.notes.append(f"{text}, which could not be verified")
@@ -229,7 +229,8 @@ class _LinkRules:
             )
             is_active = kind == "netem" or queue["drops"] or queue["qlen"]
             if is_active and (self._suspect or is_slow):
-                remedy = f"Raise or remove the limit: `tc -s qdisc show dev {link.device}`"
+                command = format_command("tc -s qdisc show dev", link.device)
+                remedy = f"Raise or remove the limit: `{command}`"
                 text = f"Interface {link.device} {text}"
                 yield self._finding(Cause.CONGESTION, self._suspect, text, remedy)
             elif is_active or limit:

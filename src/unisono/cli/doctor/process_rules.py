@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.limits import MIB
+from unisono._base.text import format_command
 from unisono._os.linux.cpu_quota import THROTTLED_SHARE_MIN, list_quotas
 from unisono._os.linux.memory import CGROUPS, list_cgroups
 from unisono.cli.doctor.evidence import Evidence
@@ -36,7 +37,7 @@ def process_name(pid: int) -> str:
 def why_suspended(pid: int) -> tuple[str, str] | None:
     """Return what keeps a process from running at all, if anything does, and the remedy."""
     if _fields(PROC / f"{pid}/status").get("State") == "T":
-        return "has been stopped by a signal", f"Run `kill -CONT {pid}`"
+        return "has been stopped by a signal", f"Run `{format_command('kill -CONT', pid)}`"
     for group in _cgroups(pid):
         if _read(group / "cgroup.freeze") == "1" or _read(group / "freezer.state") == "FROZEN":
             return f"is in the frozen control group {group}", "Thaw that group"
@@ -120,9 +121,11 @@ def _check_processor(pid: int, *, is_stalling: bool) -> Iterator[tuple[str, str]
             text = f"is throttled by the CPU quota of {share:.1%} of control group {group}"
             yield f"{text}, in {throttled} of {periods} periods", _RAISE_LIMIT
     if is_stalling and os.sched_getscheduler(pid) == os.SCHED_IDLE:
-        yield "stalls, and runs only on an idle processor", f"Run `chrt --other -p 0 {pid}`"
+        command = format_command("chrt --other -p 0", pid)
+        yield "stalls, and runs only on an idle processor", f"Run `{command}`"
     elif is_stalling and (nice := os.getpriority(os.PRIO_PROCESS, pid)) > max(0, os.nice(0)):
-        yield f"stalls, and has a low CPU priority (nice {nice})", f"Run `renice -20 {pid}`"
+        command = format_command("renice -20", pid)
+        yield f"stalls, and has a low CPU priority (nice {nice})", f"Run `{command}`"
 
 
 def _check_logs(pid: int, evidence: Evidence) -> Iterator[tuple[str, str]]:

@@ -14,6 +14,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from unisono._base.text import format_command
 from unisono._os.systemd import has_systemd
 
 TOOL_SECONDS_MAX: Final = 10
@@ -134,18 +135,20 @@ class Commands(NamedTuple):
     def start(self) -> str:
         """The command that starts the daemon."""
         if self.instance:
-            return f"`{self.name} --instance {self.instance} ...`"
-        return f"`systemctl start {self.unit}`" if self.is_unit else f"`{self.name}`"
+            return f"`{format_command(self.name, '--instance', self.instance)} ...`"
+        return f"`{format_command('systemctl start', self.unit) if self.is_unit else self.name}`"
 
     @property
     def restart(self) -> str:
         """The instruction to restart the daemon."""
-        return f"run `systemctl restart {self.unit}`" if self.is_unit else f"restart {self.name}"
+        command = format_command("systemctl restart", self.unit)
+        return f"run `{command}`" if self.is_unit else f"restart {self.name}"
 
     @property
     def log(self) -> str:
         """Where to read the daemon's log."""
-        return f"`journalctl -u {self.unit}`" if self.is_unit else f"the log of {self.name}"
+        command = format_command("journalctl -u", self.unit)
+        return f"`{command}`" if self.is_unit else f"the log of {self.name}"
 
 
 @contextmanager

@@ -21,7 +21,9 @@ from xml.etree import ElementTree
 
 from unisono._base.errors import UnisonoError
 from unisono._base.ids import MS
+from unisono._base.text import format_command
 from unisono._os.systemd import has_systemd
+from unisono._os.text_file import read_text
 from unisono.cli.doctor.report import Cause, Finding, ToolError, attempt, find_tool, run_tool
 from unisono.engine.config.timers import recommended_timeout_ns
 
@@ -161,8 +163,9 @@ def uses_sbd(units: Units) -> bool:
 
 
 def _remove(names: str) -> str:
+    command = format_command("systemctl cat", *names.split())
     return (
-        f"Remove the setting (`systemctl cat {names}` shows the file), then run `systemctl "
+        f"Remove the setting (`{command}` shows the file), then run `systemctl "
         "daemon-reload`; no restart is needed"
     )
 
@@ -210,7 +213,7 @@ def read_cluster_options() -> Mapping[str, str]:
 
 
 def _read_sbd_settings() -> dict[str, str]:
-    text = next((path.read_text() for path in SBD_FILES if path.exists()), "")
+    text = next((read_text(path) for path in SBD_FILES if path.exists()), "")
     pairs = (word.partition("=") for word in shlex.split(text, comments=True))
     return {name: value for name, _, value in pairs if value}
 

@@ -5,6 +5,7 @@ See tools/corosync-cmapctl.c and corosync-cmapctl(8).
 """
 
 import argparse
+import io
 import os
 import select
 import sys
@@ -13,7 +14,9 @@ from typing import Any, Final
 
 from unisono._base.config.value_type import ValueType
 from unisono._base.errors import ClusterError, CsError, UnisonoError, UsageError
+from unisono._base.limits import MIB
 from unisono._os.command import CommandParser
+from unisono._os.text_file import read_text
 from unisono.engine.client.cmap_client import TYPE_NAMES, CmapClient, Value
 from unisono.engine.client.service import error_name, report_errors_as, retry_try_again
 from unisono.engine.commands.options import (
@@ -21,6 +24,7 @@ from unisono.engine.commands.options import (
     add_common_options,
     escape,
     fail,
+    for_terminal,
     parse_integer,
     print_json,
     tool_parser,
@@ -29,6 +33,8 @@ from unisono.engine.wire.ipc import cmap
 
 ATTEMPTS_MAX: Final = 10
 """Maximum number of connection attempts, one per second, while the daemon is starting."""
+LOAD_BYTES_MAX: Final = 64 * MIB
+"""Maximum size of a `-p` file."""
 STATS_CATEGORIES: Final = ("knet", "ipc", "totem", "schedmiss", "all")
 ALL_CHANGES: Final = cmap.Track.ADD | cmap.Track.DELETE | cmap.Track.MODIFY
 _CHANGE_NAMES: Final = {
@@ -91,7 +97,7 @@ def format_value(value: Value, *, binary: bool) -> str | None:
     if isinstance(content, float):
         return f"{content:f}"
     if not isinstance(content, bytes):
-        return str(content)
+        return for_terminal(str(content))
     if not binary:
         return None
     return escape(content) or "*empty*"
@@ -231,11 +237,12 @@ def _delete_prefixes(options: argparse.Namespace, keys: CmapClient) -> int:
 
 def _load(options: argparse.Namespace, keys: CmapClient) -> int:
     status = 0
-    with open(options.file, errors="surrogateescape") as file:
-        for text in file:
-            words = text.split(maxsplit=2)
-            if words and not words[0].startswith("#"):
-                status = max(status, _apply_line(keys, words))
+    if "\0" in (text := read_text(options.file, LOAD_BYTES_MAX)):
+        return fail(f"{options.file}: found a NUL byte; expected UTF-8")
+    for line in io.StringIO(text, newline=None):
+        words = line.split(maxsplit=2)
+        if words and not words[0].startswith("#"):
+            status = max(status, _apply_line(keys, words))
     return status
 
 

@@ -13,6 +13,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from unisono._base.config.grammar import Diagnostics
 from unisono._base.crypto import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN, derive
 from unisono._base.errors import ConfigError, UsageError
+from unisono._base.text import format_command
 from unisono._os.command import CommandParser, between
 from unisono._os.linux.key_file import read_key_file, write_key_file
 from unisono.engine.commands.local_config import configuration_file, read_keys
@@ -194,7 +195,8 @@ def _write(path: Path, key: bytes, reason: str, *, replace: bool) -> int:
         )
         return EXIT_NOT_CREATED
     except OSError as error:
-        remedy = "" if path.parent.is_dir() else f"; run `mkdir -p {path.parent}` as root"
+        command = format_command("mkdir -p", path.parent)
+        remedy = "" if path.parent.is_dir() else f"; run `{command}` as root"
         print(
             f"unisono auth keygen: cannot write {path}: {error.strerror}{remedy}", file=sys.stderr
         )

@@ -7,7 +7,7 @@ import os
 from pathlib import Path
 
 from unisono._base.config.grammar import Diagnostics, parse
-from unisono._base.limits import CONFIG_BYTES_MAX
+from unisono._os.text_file import read_text
 from unisono.engine.config.environment import PathSetting, resolve_path
 from unisono.engine.config.key_map import KeyMap, read_key_map
 
@@ -21,8 +21,7 @@ def configuration_file(argument: Path | None = None) -> Path:
 def read_keys(file: Path) -> KeyMap | None:
     """Parse a configuration file into its keys, or return None if it is unreadable."""
     try:
-        with file.open("rb") as stream:
-            text = stream.read(CONFIG_BYTES_MAX + 1)
+        text = read_text(file)
     except OSError:
         return None
     return read_key_map(parse(text, str(file)), Diagnostics(str(file)))

@@ -22,7 +22,13 @@ from unisono._os.linux.notify import Notifier
 from unisono.engine.client.cmap_client import CmapClient, Value, node_names
 from unisono.engine.client.service import Service, await_verdict, error_name
 from unisono.engine.commands.cmapctl import format_value
-from unisono.engine.commands.options import add_common_options, fail, print_json, tool_parser
+from unisono.engine.commands.options import (
+    add_common_options,
+    fail,
+    for_terminal,
+    print_json,
+    tool_parser,
+)
 from unisono.engine.wire.ipc import cfg, cmap, quorum
 
 MEMBER: Final = re.compile(r"runtime\.members\.(\d+)\.status")
@@ -164,7 +170,7 @@ def _log(options: argparse.Namespace, text: str) -> None:
     if options.json:
         print_json({"time": time.time(), "text": text}, indent=None)
     elif options.output:
-        print(f"[notice] {text}", flush=True)
+        print(f"[notice] {for_terminal(text)}", flush=True)
 
 
 def _check(options: argparse.Namespace) -> None:

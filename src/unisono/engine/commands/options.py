@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable
 from typing import Any, Final
 
-from unisono._os.command import EXIT_FAILED, CommandParser
+from unisono._os.command import EXIT_FAILED, CommandParser, printable
 
 
 class SelectAction(argparse.Action):
@@ -83,6 +83,11 @@ def escape(text: bytes) -> str:
 def _escape_byte(byte: int) -> str:
     char = chr(byte)
     return "\\\\" if char == "\\" else char if " " <= char <= "~" else f"\\x{byte:02X}"
+
+
+def for_terminal(text: str) -> str:
+    """Escape the control characters of a name or value, unless a script reads the output."""
+    return printable(text) if sys.stdout is not None and sys.stdout.isatty() else text
 
 
 def fail(text: str, *, as_json: bool = False) -> int:

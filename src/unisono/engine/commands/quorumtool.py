@@ -24,6 +24,7 @@ from unisono.engine.commands.options import (
     SelectAction,
     add_common_options,
     fail,
+    for_terminal,
     integer_type,
     parse_node_id,
     print_json,
@@ -334,7 +335,7 @@ def describe_nodes(view: QuorumView, options: argparse.Namespace) -> Iterator[st
         if node.info:
             cells += [str(node.info.votes), *[_device_state(node.info)] * has_column]
         local_marker = " (local)" if node.node_id == view.local else ""
-        yield "".join(f"{cell:>10} " for cell in cells) + node.name + local_marker
+        yield "".join(f"{cell:>10} " for cell in cells) + for_terminal(node.name) + local_marker
     if devices and view.local_info:
         yield _device_row(
             view.local_info if _has_device(view.local_info) else devices[0],
@@ -390,7 +391,7 @@ def _device_row(
     """Format the quorum device's row, with the votes that it casts for the local node."""
     casts_vote = bool(local_info.flags & InfoFlag.QDEVICE_CAST_VOTE)
     votes = info.device_votes if casts_vote else 0
-    name = info.device_name.decode(errors="replace")
+    name = for_terminal(info.device_name.decode(errors="replace"))
     withheld_note = "" if casts_vote else f" (votes {info.device_votes})"
     return f"{_node_id(0, options):>10} {votes:>10} {'':10} {name}{withheld_note}"
 

@@ -27,6 +27,7 @@ from unisono._base.ids import NodeId
 from unisono._daemon.host import LocalHost, SystemResolver, read_uidgid_files, warn_of_untrusted
 from unisono._daemon.instance import Instance
 from unisono._daemon.logs import log_files
+from unisono._os.text_file import read_text
 from unisono._os.trusted_path import Role, explain_distrust
 from unisono.engine.config.changes import (
     ConfigurationRead,
@@ -239,12 +240,11 @@ def read_configuration(
     """
     file = resolve_path(PathSetting.MAIN_FILE, os.environ, argument=argument).path
     try:
-        with Path(file).open("rb") as stream:
-            text = stream.read(CONFIG_BYTES_MAX)
+        text, extra = read_text(file), read_uidgid_files(file)
         host = LocalHost(node_id)
     except OSError as error:
-        raise ConfigErrors([f"unisonod: cannot read {file}: {error.strerror}"]) from error
-    extra = read_uidgid_files(file)
+        reason = f"cannot read {error.filename or file}: {error.strerror}"
+        raise ConfigErrors([f"unisonod: {reason}"]) from error
     loaded = load(
         text,
         file,

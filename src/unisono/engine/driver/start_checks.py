@@ -11,6 +11,7 @@ from typing import Final
 
 from unisono._base.config.grammar import ConfigErrors
 from unisono._base.config.log_settings import LoggingSettings
+from unisono._base.text import format_command
 from unisono._daemon.instance import Instance
 from unisono._daemon.logs import log_files
 from unisono._os.linux.endpoint_server import check_instance_directory
@@ -96,8 +97,9 @@ def _check_directory(path: Path) -> str:
     if path.exists():
         return "not a directory"
     if not path.parent.is_dir():
-        return f"does not exist; run `mkdir -p {path}`"
-    return "" if _is_writable(path.parent) else f"does not exist; run `mkdir {path}` as root"
+        return f"does not exist; run `{format_command('mkdir -p', path)}`"
+    command = format_command("mkdir", path)
+    return "" if _is_writable(path.parent) else f"does not exist; run `{command}` as root"
 
 
 def _check_file(path: Path) -> str:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import sys
 
+from unisono._base.text import format_command
 from unisono.fencing.agent.options import (
     ALL_KEYS,
     INPUT_BYTES_MAX,
@@ -149,9 +150,8 @@ def read_key(options: Options) -> bytes:
             "to this path"
         ) from None
     if mode & 0o077:
-        sys.stderr.write(
-            f"{options.key_file} is accessible to other users: run chmod 0600 {options.key_file}\n"
-        )
+        command = format_command("chmod 0600", options.key_file)
+        sys.stderr.write(f"{options.key_file} is accessible to other users: run {command}\n")
     if not key:
         raise OptionError(f"Invalid key file: '{options.key_file}' (empty)")
     return key

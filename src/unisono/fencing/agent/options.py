@@ -11,6 +11,7 @@ from __future__ import annotations
 import os
 from _socket import AF_INET, AF_INET6, inet_pton
 
+from unisono._base.text import decode_text
 from unisono.fencing.wire.protocol import (
     DEVSTATUS,
     HASH_NAMES,
@@ -172,11 +173,10 @@ def read_input(options: Options, keys: Sequence[str], data: bytes) -> list[str]:
     """
     if len(data) > INPUT_BYTES_MAX:
         raise OptionError(f"The input is longer than {INPUT_BYTES_MAX} bytes")
-    if data.startswith((b"\xff\xfe", b"\xfe\xff")):
-        raise OptionError("The input is in UTF-16: expected UTF-8")
+    if b"\0" in data:
+        raise OptionError("The input has a NUL byte, as in UTF-16: expected UTF-8")
     ignored, skipped = [], []
-    for raw in data.removeprefix(b"\xef\xbb\xbf").splitlines():
-        line = raw.decode("utf-8", "surrogateescape")
+    for line in decode_text(data).replace("\r", "\n").split("\n"):
         first, _, rest = line.replace("\t", " ").strip(" ").partition(" ")
         key, _, value = first.partition("=")
         key = key.lower()

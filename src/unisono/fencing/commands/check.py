@@ -13,6 +13,7 @@ from collections.abc import Iterator, Sequence
 from copy import copy
 from typing import Final, NamedTuple, Self
 
+from unisono._base.text import format_command
 from unisono.fencing.agent.exchange import AUTH_FAILED
 from unisono.fencing.agent.main import read_key
 from unisono.fencing.agent.multicast import GROUPS, family_of
@@ -40,7 +41,6 @@ PROBE_SECONDS: Final = 1
 """Timeout for a probe with different options. A host that accepts them responds immediately."""
 MONITOR_SECONDS: Final = 4
 """Timeout for an independent host. It stays silent if it can fence none of its VMs."""
-_COPY_KEY: Final = "Copy the key from a host: `scp HOST:/etc/cluster/fence_xvm.key {0}`"
 
 
 class Stage(NamedTuple):
@@ -77,7 +77,8 @@ def check(options: Options, transport: str) -> Iterator[Stage]:
         try:
             key = read_key(options)
         except OptionError as error:
-            yield Stage("key", False, str(error), (_COPY_KEY.format(options.key_file),))
+            command = format_command("scp HOST:/etc/cluster/fence_xvm.key", options.key_file)
+            yield Stage("key", False, str(error), (f"Copy the key from a host: `{command}`",))
             return
         yield _check_key(options, key)
     stages = (
@@ -186,7 +187,8 @@ def _diagnose_no_callback(
     if attempts:
         return Stage(
             "firewall", False, f"the callback from {', '.join(attempts)} was blocked", (
-                f"Open TCP ports {ports} on this machine: `firewall-cmd --add-port={ports}/tcp`",
+                (f"Open TCP ports {ports} on this machine: "
+                f"`{format_command('firewall-cmd', f'--add-port={ports}/tcp')}`"),
                 "Or choose an open port with --callback-port (callback_port for the cluster)",
             ),
         )  # fmt: skip
@@ -200,7 +202,10 @@ def _diagnose_no_callback(
         ))  # fmt: skip
     port = options.ipport
     remedies = [
-        f"Check on a host whether the request arrives: `tcpdump -ni any udp port {port}`",
+        (
+            "Check on a host whether the request arrives: "
+            f"`{format_command('tcpdump -ni any udp port', port)}`"
+        ),
         "If it does, compare `sha256sum` of the key files and check the host daemon's log",
         f"If not, start the daemon, open UDP port {port} and disable the bridge's IGMP snooping",
         "If the network blocks multicast, use TCP: --ipaddr HOST",
@@ -247,7 +252,8 @@ def _check_stream(options: Options, transport: str, key: bytes) -> Iterator[Stag
     else:
         text = response.failure_reason or "the host reports that it cannot control its VMs"
         yield Stage("host", False, text, (
-            f"Check on the host that the daemon is listening: `ss -ln sport = :{options.ipport}`",
+            ("Check on the host that the daemon is listening: "
+            f"`{format_command('ss -ln sport =', f':{options.ipport}')}`"),
             "Check the host daemon's log",
         ))  # fmt: skip
 

@@ -134,7 +134,7 @@ def parse_syntax(text: str, file: str) -> Node:
         )
     if "\0" in text:
         raise ConfigErrors([f"{file}: found a NUL byte; expected UTF-8"])
-    return _Parser(text.removeprefix("\ufeff"), file).read()
+    return _Parser(text, file).read()
 
 
 class _Parser:

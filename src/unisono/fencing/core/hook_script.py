@@ -17,6 +17,7 @@ from pathlib import PurePath
 from typing import Final
 
 from unisono._base.control import make_header
+from unisono._base.text import format_command
 from unisono.fencing.limits import FENCING_CONTROL_SECONDS_MAX
 
 HOOK_PATH: Final = "/etc/libvirt/hooks/qemu.d/unisono-fenced"
@@ -118,7 +119,7 @@ def render_hook(
         "python": python, "program": _PROGRAM, "socket": control_socket, "unused": unused,
         "package": package, "no_daemon": _NO_DAEMON, "links": AUTOSTART_LINKS,
         "marks": AUTOSTART_ONCE_MARKS,
-        "hint": f" --instance {instance}" if instance else "",
+        "hint": " " + format_command("--instance", instance) if instance else "",
     }  # fmt: skip
     quoted = {name: shlex.quote(str(word)) for name, word in words.items()}
     options = shlex.quote(f"--instance={instance}") if instance else ""

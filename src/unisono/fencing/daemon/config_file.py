@@ -16,10 +16,11 @@ from typing import Final, NamedTuple
 
 from unisono._base.config.grammar import ConfigErrors
 from unisono._base.errors import ConfigError
-from unisono._base.limits import CONFIG_BYTES_MAX
 from unisono._base.optional import describe_missing
+from unisono._base.text import format_command
 from unisono._daemon.host import warn_of_untrusted
 from unisono._os.linux.key_file import MissingKeyFile, read_key_file, restrict_key_file
+from unisono._os.text_file import read_text
 from unisono._os.trusted_path import (
     Role,
     explain_distrust,
@@ -56,8 +57,7 @@ def read_configuration(
     `load`.
     """
     try:
-        with path.open("rb") as stream:
-            text = stream.read(CONFIG_BYTES_MAX + 1).decode("utf-8", "surrogateescape")
+        text = read_text(path)
     except OSError as error:
         hint = (
             "; run `unisono-fenced -c` to create it" if isinstance(error, FileNotFoundError) else ""
@@ -142,7 +142,7 @@ def _read_keys(
         try:
             secret = read_key_file(path, KEY_BYTES_MAX, checks_access=mode is None or not dry_run)
         except MissingKeyFile as error:
-            command = f"unisono-fenced -c --key-file {path}"
+            command = format_command("unisono-fenced -c --key-file", path)
             errors.append(f"{error}: copy it from another host, or create it with `{command}`")
             continue
         except ConfigError as error:

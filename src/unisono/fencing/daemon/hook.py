@@ -21,6 +21,7 @@ from msgspec import DecodeError
 from msgspec.json import decode, encode
 
 from unisono._base.errors import CommitUnknown, UsageError
+from unisono._base.text import format_command
 from unisono._os.blocking_calls import BlockingCalls, TooManyCalls
 from unisono._os.linux.files import write_atomically
 from unisono.fencing.core.backend import Outcome
@@ -183,7 +184,7 @@ class Acquisition:
         cluster = self._group.cluster
         for nodes in (cluster.present, self._stored_by or cluster.present):
             for host in cluster.find_missing(nodes, self._identity):
-                confirm = f"run `unisono fence confirm {host.name}` if it is off"
+                confirm = f"run `{format_command('unisono fence confirm', host.name)}` if it is off"
                 remedy = _REMEDIES.get(cluster.find_presence(host), confirm)
                 return f"{host.name} has neither consented nor been fenced: {remedy}"
         return self._group.file.error or "the cluster daemon or the disk is not responding"

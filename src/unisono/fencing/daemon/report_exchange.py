@@ -18,12 +18,12 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
-from shlex import quote
 from typing import Final, NamedTuple
 
 from unisono._base.errors import UsageError
 from unisono._base.ids import SECOND
 from unisono._base.limits import READS_PER_WAKE_UP_MAX, SOCKET_BUFFER_BYTES
+from unisono._base.text import format_command
 from unisono._os.linux.interfaces import local_addresses
 from unisono._os.linux.sockets import grow_buffers, join_group, open_udp, send_to_group
 from unisono._os.peer_guard import PeerGuard
@@ -68,7 +68,7 @@ _HOST: Final = ""
 """The identity of an entry without a VM, by which hosts with the same key recognise each other."""
 _SILENT: Final = (
     "the host at {} may be running it, and does not reply: start its unisono-fenced or, if it is "
-    "off or was reinstalled, run `unisono fence retire {}` on each remaining host"
+    "off or was reinstalled, run `{}` on each remaining host"
 )
 _TOO_MANY: Final = f"more than {FENCING_HOSTS_MAX} hosts are known: retire those that are gone"
 
@@ -278,7 +278,8 @@ class ReportExchange:
     def _object(self, record: LastRun, replies: Mapping[str, _Reply], *, is_start: bool) -> str:
         for host, addresses in self._runs.find_known(record).items():
             if (reply := replies.get(host)) is None:
-                return _SILENT.format(" or ".join(addresses), quote(addresses[0]))
+                command = format_command("unisono fence retire", addresses[0])
+                return _SILENT.format(" or ".join(addresses), command)
             if objection := _judge(reply, is_start=is_start):
                 return f"the host at {reply.address} {objection}"
         return _TOO_MANY if self._runs.has_too_many_hosts else self._channel.error_message

@@ -20,6 +20,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from datetime import datetime
+from io import StringIO
 from itertools import product
 from math import isfinite
 from pathlib import Path
@@ -31,6 +32,7 @@ from xml.etree import ElementTree
 from unisono._base.errors import ConfigError
 from unisono._base.ids import SECOND, Nanos, default_host_name
 from unisono._base.limits import KIB, MIB
+from unisono._base.text import decode_text
 from unisono._os.linux.key_file import read_key_file
 from unisono._os.trusted_path import Role, check_path, explain_distrust
 from unisono._os.wall_clock import wall_time
@@ -476,8 +478,8 @@ def read_fence_agents(path: Path) -> dict[str, dict[str, str]]:
     if len(data) > FENCE_AGENTS_FILE_BYTES_MAX:
         raise ConfigError(f"{path} is larger than {FENCE_AGENTS_FILE_BYTES_MAX} bytes")
     hosts: dict[str, dict[str, str]] = {}
-    for number, line in enumerate(data.splitlines(), 1):
-        if error := _add_line(hosts, os.fsdecode(line).strip()):
+    for number, line in enumerate(StringIO(decode_text(data), newline=None), 1):
+        if error := _add_line(hosts, line.strip()):
             raise ConfigError(f"{path}:{number}: {error}")
     if not hosts:
         raise ConfigError(f"{path} is empty: expected a [host] section for each host")
@@ -489,7 +491,7 @@ def read_fence_agents(path: Path) -> dict[str, dict[str, str]]:
                 f"{path}: {doubt} may report [{host}] as off while it runs: use an agent that "
                 f"reads the power state, or add {STATEMENT}=yes if this one does"
             )
-        if "\0" in agent or which(agent) is None:
+        if which(agent) is None:
             raise ConfigError(f"{path}: the agent of [{host}] is not installed or not in PATH")
         if problem := explain_distrust(which(agent) or agent, Role.FILE):
             raise ConfigError(f"{path}: the agent of [{host}] cannot be trusted: {problem}")
@@ -498,6 +500,8 @@ def read_fence_agents(path: Path) -> dict[str, dict[str, str]]:
 
 def _add_line(hosts: dict[str, dict[str, str]], line: str) -> str:
     """Parse one line into `hosts`, and return an error message or ""."""
+    if "\0" in line:
+        return "found a NUL byte; expected UTF-8"
     if header := re.fullmatch(r"\[(\S+)\]", line):
         if header[1] in hosts:
             return f"duplicate section {line}"

@@ -231,7 +231,7 @@ def _parse(url: object, find_default: Callable[[], Url]) -> Url:
     location, _, query = url.removeprefix(SCHEME).partition("?")
     if url.startswith(SCHEME) and not location.partition("/")[0]:
         parsed = find_default()
-        parsed = parsed._replace(namespace=unquote(location[1:]) or parsed.namespace)
+        parsed = parsed._replace(namespace=_unquote(location[1:]) or parsed.namespace)
     else:
         parsed = _parse_location(url, location)
     pairs = [each.partition("=") for each in query.split("&") if each]
@@ -258,7 +258,7 @@ def _describe_instance(instance: Path) -> Url:
 
 def _parse_location(url: str, location: str) -> Url:
     if location.startswith(DAEMON):
-        instance = find_instance(unquote(location.removeprefix(DAEMON)))
+        instance = find_instance(_unquote(location.removeprefix(DAEMON)))
         return Url(url, (), has_daemon=True, instance=instance)
     if location == UNIX and hasattr(os, "geteuid"):  # anyone could create this socket in /tmp
         return Url(url, (f"{UNIX}{private_socket()}",), member_uid=os.geteuid())
@@ -271,16 +271,21 @@ def _parse_location(url: str, location: str) -> Url:
             raise UsageError("invalid URL: replace the user and password with ?credentials=FILE")
     if not parts[-1].startswith(UNIX):
         parts[-1], _, namespace = parts[-1].partition("/")
-    addresses = tuple(dict.fromkeys(map(unquote, parts)))
+    addresses = tuple(dict.fromkeys(map(_unquote, parts)))
     for address in addresses:
         parse_address(address)
-    return Url(url, addresses, namespace=unquote(namespace) or None)
+    return Url(url, addresses, namespace=_unquote(namespace) or None)
+
+
+def _unquote(text: str) -> str:
+    """Undo `quote` for a path too, whose bytes need not be UTF-8."""
+    return unquote(text, errors="surrogateescape")
 
 
 def _parse_option(name: str, text: str) -> object:
     parse, expected = _OPTIONS.get(name, (str, ""))
     try:
-        return parse(unquote(text))
+        return parse(_unquote(text))
     except (KeyError, ValueError):
         raise UsageError(f"invalid option {name}={text}: expected {expected}") from None
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import shlex
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -16,6 +15,7 @@ from typing import Final, NamedTuple
 
 from unisono._base.errors import StorageError
 from unisono._base.inline_calls import run_inline
+from unisono._base.text import format_command
 from unisono._os.linux.files import write_atomically
 from unisono._os.trusted_path import Role, check_path
 from unisono.replication.driver import LOG
@@ -65,7 +65,7 @@ def _refuse(others: Mapping[Path, SocketRecord]) -> None:
             f"the socket {path.with_suffix('')} has served another store{origin}. This one would "
             "lack its data, and grant its locks again. Restart that member with its usual options "
             "and data, or restore a backup. For a deliberate new start, stop the old store's "
-            f"clients and run `{shlex.join(['rm', *map(str, others)])}`"
+            f"clients and run `{format_command('rm', *others)}`"
         )
 
 

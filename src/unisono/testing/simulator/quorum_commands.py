@@ -15,6 +15,7 @@ from unisono._base.config.grammar import parse
 from unisono._base.errors import ConfigError
 from unisono._base.ids import MS, SECOND, NodeId, RingId
 from unisono._os.command import run_command
+from unisono._os.text_file import read_text
 from unisono.engine.config import load
 from unisono.engine.config.settings import Settings
 from unisono.engine.services import ServiceManager
@@ -322,7 +323,7 @@ def run(file: str, output: str, output_format: str) -> int:
     """Run commands from stdin, writing text or JSON to the file `output`, or to stdout if ""."""
     as_json = output_format == "json"
     try:
-        commands = QuorumCommands(Path(file).read_text(errors="surrogateescape"), file)
+        commands = QuorumCommands(read_text(file), file)
     except ConfigError as reason:
         sys.stderr.write(f"corosync-vqsim: {reason}\n")
         return 1

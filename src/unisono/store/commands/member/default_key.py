@@ -20,6 +20,7 @@ from unisono._base.crypto import (
 )
 from unisono._base.errors import ConfigError, StorageError, UnisonoError
 from unisono._os.linux.key_file import KEY_BYTES, read_key_file, write_key_file
+from unisono._os.text_file import read_text
 from unisono._os.trusted_path import Role, check_path
 from unisono.engine.client.cmap_client import count_configured_nodes
 from unisono.engine.config.environment import MAIN_FILE_DEFAULT
@@ -80,7 +81,7 @@ def _read_authkey(configuration: Path) -> bytes:
     """Find the authkey in the file, not in CMAP, so that no client has a say in the choice."""
     totem: dict[str, str] = {}
     with suppress(FileNotFoundError):
-        entries = parse(configuration.read_bytes(), str(configuration)).entries
+        entries = parse(read_text(configuration), str(configuration)).entries
         totem = {each.key: each.value for each in entries if each.path == "totem"}
     if "key" in totem and not totem.get("keyfile"):
         raise ConfigError(f"{configuration} has totem.key, which Corosync shows to its clients")

@@ -375,7 +375,7 @@ def _choose_addresses(options: argparse.Namespace) -> tuple[list[str], str]:
         if instance is None:
             with blame(f"--daemon without --instance needs {path.parent}"):
                 make_instance_directory(path.parent)
-        url = DAEMON + quote(str(instance.absolute()) if instance else "")
+        url = DAEMON + quote(bytes(instance.absolute()) if instance else b"")
         if options.namespace != DEFAULT_NAMESPACE:
             url += f"?namespace={quote(options.namespace)}"
         call = "unisono.connect()" if url == DAEMON else f"unisono.connect({url!r})"
@@ -420,7 +420,7 @@ def choose_data_dir(options: argparse.Namespace) -> Path:
     if not options.daemon:
         name = f"member-{quote(options.name, safe='')}"
     elif instance := find_instance(options.instance):
-        name = f"daemon-{quote(str(instance.resolve()), safe='')}"
+        name = f"daemon-{quote(bytes(instance.resolve()), safe='')}"
     else:
         name = "daemon"
     if options.namespace != DEFAULT_NAMESPACE:

@@ -140,7 +140,7 @@ class StoreAdmin(LogAdmin):
 
     async def revoke(self, entry: str, *, timeout: float | None) -> None:
         """Refuse a client's name, or one certificate."""
-        for each in (spellings := _read_entry(entry)):
+        for each in (spellings := read_revocation(entry)):
             await self._commit(Revoke(each, True, caller.get()), timeout, "revoke")
         entries = self._catalog.revocations.entries
         if len(entries) >= limits.REVOCATIONS_MAX and not entries.keys() >= {*spellings}:
@@ -151,13 +151,13 @@ class StoreAdmin(LogAdmin):
 
     async def unrevoke(self, entry: str, *, timeout: float | None) -> None:
         """Undo `revoke`."""
-        for each in _read_entry(entry):
+        for each in read_revocation(entry):
             await self._commit(Revoke(each, False, caller.get()), timeout, "undo the revocation")
 
     async def dismiss(self, name: str, *, timeout: float | None) -> bool:
         """Forget when a client's credentials expire, and return True if that was known."""
         catalog, was_known = await self._read_catalog(timeout), False
-        for each in _read_entry(name):
+        for each in read_revocation(name):
             was_known |= bool(self._client_expiry.unlogged.pop(each, catalog.expiries.get(each)))
             if was_known and catalog.level >= EXPIRIES_LEVEL:
                 await self._commit(DismissClient(each, caller.get()), timeout, "dismiss a client")
@@ -257,7 +257,7 @@ def _read_page(catalog: Catalog, start: bytes, prefixes: tuple[bytes, ...]) -> O
     return ObjectPage(rows, next(names, None))
 
 
-def _read_entry(entry: object) -> list[str]:
+def read_revocation(entry: object) -> list[str]:
     """Return what an entry may mean: a name as in the certificate, or as members show it."""
     size_max = limits.REVOCATION_BYTES_MAX
     if not (isinstance(entry, str) and entry.isprintable() and 0 < len(entry.encode()) <= size_max):
