@@ -78,14 +78,16 @@ def describe_hook(settings: FencingSettings) -> str:
 def prepare_hook(settings: FencingSettings, directory: Path | None) -> str:
     """Make the hook's file match the settings, and return an error message or "".
 
-    After an opt-out, the file stays until the daemon has withdrawn the hook.
+    After an opt-out, the file stays until the daemon has withdrawn the hook. Any hook that stays
+    is renewed, also one that was installed by hand, since the other hosts may rely on it.
     """
-    path = locate_hook(directory)
-    is_opted_out = bool(settings.cluster and not settings.cluster.uses_hook and path.exists())
+    path, cluster = locate_hook(directory), settings.cluster
     try:
-        if is_opted_out and unused_hook_path(fenced_control_path(directory)).exists():
+        if cluster is None or not (path.exists() or _wants_hook(settings)):
+            return ""
+        if not cluster.uses_hook and unused_hook_path(fenced_control_path(directory)).exists():
             delete_hook(directory)
-        elif (is_opted_out or _wants_hook(settings)) and write_hook(directory):
+        elif write_hook(directory):
             reload_libvirt()
     except OSError as reason:
         return f"cannot update the libvirt hook {path}: {reason.strerror}"

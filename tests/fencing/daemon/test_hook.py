@@ -63,7 +63,10 @@ def call_hook(
     return subprocess.run(argv, input=xml, capture_output=True, text=True, check=False)
 
 
-def test_hook_without_daemon_refuses_only_new_vms(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_unused", [False, True])
+def test_hook_without_daemon_refuses_only_new_vms(tmp_path: Path, is_unused: bool) -> None:
+    if is_unused:  # only a withdrawal puts anything into the file
+        (tmp_path / "unused").touch()
     refused = call_hook(tmp_path, "prepare")
     assert refused.returncode == 1
     assert "web 1 may not run on this host" in refused.stderr
@@ -151,6 +154,14 @@ def test_opting_out_deletes_the_hook_only_once_no_host_relies_on_it(tmp_path: Pa
     assert (hook_file.prepare_hook(settings, tmp_path), path.exists()) == ("", True)
     unused.touch()
     assert (hook_file.prepare_hook(settings, tmp_path), path.exists()) == ("", False)
+
+
+def test_hook_that_was_installed_by_hand_is_renewed(tmp_path: Path, hooks: Path) -> None:
+    hooks.mkdir()
+    (path := hook_file.locate_hook(tmp_path)).write_text("#!/bin/sh\nexit 0\n")
+    settings = load(configure('libvirt { uri = "qemu+tcp://localhost/system"; }'), "x").settings
+    assert hook_file.prepare_hook(settings, tmp_path) == ""
+    assert hook_script.REFUSAL in path.read_text()
 
 
 def test_hook_that_cannot_be_written_is_reported(tmp_path: Path, hooks: Path) -> None:
