@@ -148,8 +148,9 @@ async def test_host_is_retired_by_its_address(
         assert await files.ask(OFF, "web") == bytes((SUCCESS,))
         assert await asyncio.to_thread(fence, retire) == 1
         assert "without a reply from the host at fd00::2" in capsys.readouterr().err
-        assert "retire fd00::2" in service.status()["fencing"]["unfenceable_vms"]["web"]
         assert await files.ask(STATUS, "web") == bytes((FAIL,))
+        # The checks use the latest scan, which only that request is sure to have renewed.
+        assert "retire fd00::2" in service.status()["fencing"]["unfenceable_vms"]["web"]
         assert await asyncio.to_thread(fence, [*retire, "--yes"]) == 0
         assert "fd00::2" not in await asyncio.to_thread(path.read_text)
         assert await files.ask(STATUS, "web") == bytes((STATUS_OFF,))
