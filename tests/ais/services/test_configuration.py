@@ -128,6 +128,8 @@ def test_empty_configuration_has_defaults() -> None:
             "x:2: ais.admit: found not uid=1 uid=2: uid is",
         ),
         ("namespace {\n prefix: a\n create: not user=a,b\n}", "x:3: namespace.create: found not"),
+        ("namespace {\n prefix: \u201ca/\u201d\n}", "x:2: namespace.prefix: found "),
+        ("# rules\rnamespace {\r prefix: a/\r}\r", "x:1: comment contains a carriage return"),
         ("ais {", "x:1: ais: section is never closed"),
     ],
 )

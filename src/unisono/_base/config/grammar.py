@@ -133,6 +133,8 @@ class _Parser:
         line = line.removesuffix(b"\r").rstrip(_BLANK)
         stripped = line.lstrip(_BLANK)
         if not stripped or stripped.startswith(b"#"):
+            if b"\r" in stripped.rstrip():  # an editor shows the rest as lines that are in force
+                self.add_error(number, "comment contains a carriage return; end each line with LF")
             return
         if _is_malformed_key_line(stripped):
             self.parsed.unbalanced |= b"{" in line or b"}" in line

@@ -55,7 +55,7 @@ _ROOT: Final = Entry(0, uid=0)
 """Follows the `admit` entries, so that admitting an application does not lock the operator out."""
 _REPEATABLE: Final = frozenset(("admit", "create", "policy"))
 _COMMENT: Final = re.compile(r"(^|\s)#")
-_NOT_IN_PREFIX: Final = re.compile(r"""[ #;*"']""")
+_NOT_IN_PREFIX: Final = re.compile(r"""[ #;*"'`\u2018-\u201f]""")
 """Signs of a comment, a list, a pattern or quotes, with which a prefix would protect no name."""
 
 
