@@ -1,7 +1,5 @@
 """Users' text on its way in from a file, and on its way out in a suggested command."""
 
-import os
-
 
 def decode_text(data: bytes) -> str:
     """Decode what a user has saved, without its byte order mark.
@@ -27,10 +25,12 @@ def _quote(word: str) -> str:
     if word.isprintable():
         return shlex.quote(word)
     # A terminal or a log would alter these characters, so the shell must rebuild them from escapes.
-    escaped = (
-        each
-        if each.isprintable() and each not in "\\'"
-        else "".join(f"\\{byte:03o}" for byte in os.fsencode(each))
-        for each in word
-    )
-    return f"$'{''.join(escaped)}'"
+    return f"$'{''.join(map(_escape, word))}'"
+
+
+def _escape(character: str) -> str:
+    if character.isprintable() and character not in "\\'":
+        return character
+    is_byte = "\udc80" <= character <= "\udcff"
+    data = character.encode(errors="surrogateescape" if is_byte else "surrogatepass")
+    return "".join(f"\\{byte:03o}" for byte in data)
