@@ -274,7 +274,8 @@ async def test_survivor_takes_over_only_after_a_device_has_cut_the_power(
     for name in ("STONITH_ADMIN", "CIBADMIN"):
         monkeypatch.setattr(sources, name, str(program(tmp_path, "cat ./$1")))
     cib = CIB.format(configured).replace('"2"', '"7"')
-    (tmp_path / "--list").write_text("<list><item/></list>")
+    for option in ("--list", "--list-registered"):
+        (tmp_path / option).write_text("<list><item>a</item></list>")
     lose_peer(pair := monitor._pair)
     monitor._is_probing = True
     monitor._probe_peer()

@@ -20,7 +20,7 @@ _TOOLS: Final = {
 case "$1" in
   --history) echo "<pacemaker-result><fence_history>"; cat events
              echo '</fence_history><status code="0" message="OK"/></pacemaker-result>' ;;
-  --list) echo '<pacemaker-result><item name="device">device</item></pacemaker-result>' ;;
+  --list*) echo '<pacemaker-result><item name="device">device</item></pacemaker-result>' ;;
   *) exit 64 ;;
 esac""",
     "cibadmin": r"""
