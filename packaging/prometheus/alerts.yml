@@ -147,6 +147,31 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has no quorum."
+      - alert: UnisonoQuorumDeviceNotVoting
+        expr: unisono_quorum_device_state{state="votes"} == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The quorum device of {{ $labels.instance }} does not vote."
+      # With `lms`, the device keeps its last vote, but cannot give it to a new partition.
+      - alert: UnisonoArbiterUnreachable
+        expr: unisono_arbiter_connected == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is not connected to the arbiter."
+      - alert: UnisonoHeuristicsFail
+        expr: unisono_heuristics_pass == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The quorum device's heuristics fail on {{ $labels.instance }}."
+      - alert: UnisonoWatchdogNotArmed
+        expr: unisono_watchdog_armed == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The watchdog of {{ $labels.instance }} is not armed."
       - alert: UnisonoReloadPending
         expr: unisono_reload_waits_for == 1
         for: 5m

@@ -260,6 +260,14 @@ def test_doctor_does_not_wait_for_a_hung_disk(tmp_path, monkeypatch):
     assert "timed out" in note
 
 
+def test_incident_before_a_clean_stop_is_not_called_its_last_minute(tmp_path):
+    store(tmp_path, "a" * 32)
+    [minute], _ = read_last_minutes(tmp_path, 10)
+    heading = next(format_last_minute(minute | {"stopped": True}))
+    assert "that was later shut down cleanly saved an incident at" in heading
+    assert "last minute" not in heading
+
+
 def test_timeline_is_condensed_and_printable(tmp_path):
     store(tmp_path, "a" * 32, texts=[*(f"{number} (a=1 b=2)" for number in range(99)), "\x1b"])
     [minute], _ = read_last_minutes(tmp_path, 10)

@@ -278,6 +278,52 @@ tests:
             exp_annotations: {summary: "a has no quorum."}
   - interval: 1m
     input_series:
+      - series: unisono_quorum_device_state{job="shop", instance="a", state="votes"}
+        values: 1x19 0x40
+      - series: unisono_quorum_device_state{job="shop", instance="a", state="abstains"}
+        values: 0x19 1x40
+    alert_rule_test:
+      - {alertname: UnisonoQuorumDeviceNotVoting, eval_time: 19m}
+      - alertname: UnisonoQuorumDeviceNotVoting
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: shop, instance: a, state: votes, severity: warning}
+            exp_annotations: {summary: "The quorum device of a does not vote."}
+  - interval: 1m
+    input_series:
+      - series: unisono_arbiter_connected{job="shop", instance="a"}
+        values: 1x19 0x40
+    alert_rule_test:
+      - {alertname: UnisonoArbiterUnreachable, eval_time: 19m}
+      - alertname: UnisonoArbiterUnreachable
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: shop, instance: a, severity: warning}
+            exp_annotations: {summary: "a is not connected to the arbiter."}
+  - interval: 1m
+    input_series:
+      - series: unisono_heuristics_pass{job="shop", instance="a"}
+        values: 1x19 0x40
+    alert_rule_test:
+      - {alertname: UnisonoHeuristicsFail, eval_time: 19m}
+      - alertname: UnisonoHeuristicsFail
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: shop, instance: a, severity: warning}
+            exp_annotations: {summary: "The quorum device's heuristics fail on a."}
+  - interval: 1m
+    input_series:
+      - series: unisono_watchdog_armed{job="shop", instance="a"}
+        values: 1x19 0x40
+    alert_rule_test:
+      - {alertname: UnisonoWatchdogNotArmed, eval_time: 19m}
+      - alertname: UnisonoWatchdogNotArmed
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: shop, instance: a, severity: critical}
+            exp_annotations: {summary: "The watchdog of a is not armed."}
+  - interval: 1m
+    input_series:
       - series: unisono_reload_waits_for{job="shop", instance="a", node="3"}
         values: _x19 1x40
     alert_rule_test:

@@ -65,11 +65,12 @@ def test_remedies_need_no_systemd_where_there_is_none(monkeypatch: pytest.Monkey
     assert remedies == ("`unisonod`", "restart unisonod", "the log of unisonod")
 
 
-def test_abstaining_device_is_reported_only_if_all_nodes_are_present() -> None:
+def test_abstaining_device_is_reported_whether_or_not_all_nodes_are_present() -> None:
     (finding,) = findings_of(quorum_device="abstains")
     assert "corosync-qdevice-tool -s" in finding.remedy
     assert [item.cause for item in findings_of(quorum_device="abstains", members=[1, 2])] == [
-        "silent"
+        "silent",
+        "quorum_device",
     ]
 
 

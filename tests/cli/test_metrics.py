@@ -38,6 +38,8 @@ def test_printed_metrics_match_daemon_status(pair: Path) -> None:
     # This pair reports every status key, so only the metrics of other programs may be missing.
     others = {name for name in NAMES if name.startswith(("unisono_fencing_", "unisono_store_"))}
     others.add("unisono_reload_waits_for")  # the tests of reloads see it
+    others |= {"unisono_arbiter_connected", "unisono_heuristics_pass"}  # see test_quorum_device.py
+    others |= {"unisono_watchdog_armed", "unisono_watchdog_timeout_seconds"}  # see test_devices.py
     assert {name[0] for name in values} == set(NAMES) - others
     for name, value in values.items():
         if NAMES[name[0]].kind is Kind.COUNTER:
@@ -82,8 +84,14 @@ TYPES = {
     "object": dict,
 }
 ROW = re.compile(r"^\| `([^`]+)` \| ([^|]+) \| [^|]+ \| ([^|]*) ?\|$", re.MULTILINE)
-TESTED_ELSEWHERE = ("with knet", "with more than about 10,000", "while it is pending")
-"""Conditions that are covered by the engine's knet, stream service and reload tests instead."""
+TESTED_ELSEWHERE = (
+    "with knet",
+    "with more than about 10,000",
+    "while it is pending",
+    "while corosync-qdevice answers",
+    "with a watchdog",
+)
+"""Conditions that the tests of knet, the stream service, reloads and devices cover instead."""
 
 
 @pytest.mark.long

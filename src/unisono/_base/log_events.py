@@ -166,6 +166,7 @@ class LogEvent(IntEnum):
     TOKEN_LATE = 629
     NOT_SCHEDULED = 630
     MEMBERS_FAILED = 631
+    WATCHDOG_TIMEOUT_DIFFERS = 632
     RECORDER_FAILED = 640
     RECORDER_RESUMED = 641
     CRASH_DUMPER_ENDED = 642
@@ -300,6 +301,9 @@ LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
     ),
     LogEvent.WATCHDOG_ARMED: LogMessage(
         _NOTICE, "WD", "Watchdog {text} is armed with a timeout of {a} s"
+    ),
+    LogEvent.WATCHDOG_TIMEOUT_DIFFERS: LogMessage(
+        _WARNING, "WD", "Watchdog {text}, instead of the configured {a} s"
     ),
     LogEvent.WATCHDOG_DISARMED: LogMessage(_NOTICE, "WD", "Watchdog {text} is disarmed"),
     LogEvent.WATCHDOG_FAILED: LogMessage(_ERROR, "WD", "Cannot use the watchdog {text}"),

@@ -21,6 +21,7 @@ from unisono._os.command import (
     printable,
     report_error,
 )
+from unisono.cli.devices import list_device_faults
 from unisono.cli.events import format_event, read_events, without_short_pauses
 from unisono.cli.health import (
     Names,
@@ -123,6 +124,7 @@ def _describe(status: Status) -> Iterator[str]:
         yield line("votes", f"{votes['total']} of {votes['expected']}, quorum {votes['quorum']}")
     if device := status.get("quorum_device"):
         yield line("qdevice", device)
+    yield from (line("WARNING", fault) for fault in list_device_faults(status))
     if reason := status.get("failover_reason"):
         timeout_ms = status["failover_timeout_ms"] or status["failure_detection_ms"]
         mode = "fast" if status["failover_timeout_ms"] else "Corosync's timers"

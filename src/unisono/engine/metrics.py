@@ -27,6 +27,7 @@ RING_STATES: Final = ("starting", "operational", "gather", "commit", "recovery",
 """The values of Totem's `State`, duplicated because clients must not import Totem."""
 SYNC_STATES: Final = ("waiting", "building", "running", "finished")
 """The values of the engine's `SyncState`, duplicated for the same reason as `RING_STATES`."""
+DEVICE_STATES: Final = ("votes", "abstains", "silent", "absent")
 PEER_STATES: Final = ("healthy", "suspect", "excluded", "absent")
 PEER_CAUSES: Final = (
     "silent", "one_way", "narrow", "partition", "slow", "lossy", "stuttering", "joining",
@@ -64,6 +65,14 @@ _DAEMON: Final = (
     Family(
         "unisono_paused_seconds_total", Kind.COUNTER, "Total length of those pauses.",
         "pauses.total_ms", (), milliseconds,
+    ),
+    _gauge(
+        "watchdog_armed", "daemon.watchdog.armed", "1 if the configured watchdog is armed.",
+        converter=flag,
+    ),
+    _gauge(
+        "watchdog_timeout_seconds", "daemon.watchdog.timeout_seconds",
+        "The watchdog's timeout, which its driver may have chosen.",
     ),
     _gauge("clients", "daemon.clients.*", "Connected local clients.", "service"),
     _gauge(
@@ -130,6 +139,19 @@ _RING: Final = (
         "votes", "votes.{expected,total,quorum}",
         "Votes expected in the cluster, present in this partition, and required for quorum.",
         "kind",
+    ),
+    _gauge(
+        "quorum_device_state", "quorum_device",
+        f"1 for the state of the quorum device, 0 for the others: {', '.join(DEVICE_STATES)}.",
+        "state", converter=one_of(*DEVICE_STATES),
+    ),
+    _gauge(
+        "arbiter_connected", "daemon.arbiter.connected",
+        "1 if corosync-qdevice is connected to the arbiter.", converter=flag,
+    ),
+    _gauge(
+        "heuristics_pass", "daemon.arbiter.heuristics_pass",
+        "1 if the quorum device's heuristics pass on this node.", converter=flag,
     ),
     _gauge(
         "sync_state", "sync.state",

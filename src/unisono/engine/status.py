@@ -163,6 +163,28 @@ class ClientBacklog(TypedDict):
     """Whether the client is still reading."""
 
 
+class ArbiterStatus(TypedDict):
+    """What corosync-qdevice reports about itself."""
+
+    address: str
+    """The host and port of the arbiter."""
+    connected: bool
+    heuristics_pass: bool | None
+    """None if there are no heuristics, or they have not run yet."""
+
+
+class WatchdogStatus(TypedDict):
+    """The watchdog that `resources.watchdog_device` configures."""
+
+    device: str
+    armed: bool
+    timeout_seconds: int | None
+    """The timeout in force, or None if it is not armed or its driver does not reveal it."""
+    configured_seconds: int
+    error: str
+    """Why it could not be armed or fed, or an empty string."""
+
+
 class DaemonStatus(TypedDict, total=False):
     """The state of the process that runs the node. An embedded node reports a subset."""
 
@@ -172,6 +194,9 @@ class DaemonStatus(TypedDict, total=False):
     cluster_name: str | None
     quorum_device: str | None
     """The configured quorum device model."""
+    arbiter: ArbiterStatus | None
+    """None unless corosync-qdevice has answered since its vote last changed."""
+    watchdog: WatchdogStatus | None
     nodelist: dict[str, list[str]]
     """Configured addresses, by node ID."""
     ports: list[int]
@@ -438,7 +463,11 @@ class Status(TypedDict, total=False):
     quorum_reason: str
     quorum_shortage: str
     """The reason why the partition has no quorum, or an empty string if it has."""
+    waits_for_all: bool
+    """Whether wait_for_all is what withholds quorum."""
     quorum_device: str
+    quorum_device_is_decisive: bool
+    """Whether the partition lacks quorum, but would have it with the device's vote."""
     peer_quorum_devices: dict[str, str]
     """The state that each other member has announced for its quorum device, by node ID."""
     settings_differ: Sequence[int]

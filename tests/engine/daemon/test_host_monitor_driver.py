@@ -8,10 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.engine.daemon.test_watchdog import FixedDriver
 from unisono._base.ids import SECOND, Nanos
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.config.settings import WatchdogSettings
-from unisono.engine.daemon.host_monitor_driver import SENSORS, HostMonitorDriver, Watchdog
+from unisono.engine.daemon.host_monitor_driver import SENSORS, HostMonitorDriver, Ioctl, Watchdog
 
 
 def accept(_descriptor: int, _request: int, argument: bytes) -> bytes:
@@ -21,17 +22,19 @@ def accept(_descriptor: int, _request: int, argument: bytes) -> bytes:
 class Daemon:
     """The callbacks that a daemon provides to its `HostMonitorDriver`."""
 
-    def __init__(self, device: Path, load_max: float = 0) -> None:
+    def __init__(
+        self, device: Path, load_max: float = 0, *, ioctl: Ioctl = accept, seconds: int = 1
+    ) -> None:
         self.events: list[LogEvent] = []
         self.measured = 0
         self.now_ns = time.monotonic_ns() + 3600 * SECOND  # so that no timer fires by itself
         self.watch = HostMonitorDriver(
-            WatchdogSettings(device=str(device), timeout_ns=SECOND, load_max=load_max),
+            WatchdogSettings(device=str(device), timeout_ns=seconds * SECOND, load_max=load_max),
             on_log=self._on_log,
             on_measured=self._on_measured,
             clock=lambda: self.now_ns,
             loop=asyncio.get_running_loop(),
-            arm=partial(Watchdog, ioctl=accept),
+            arm=partial(Watchdog, ioctl=ioctl),
         )
 
     def _on_measured(self) -> None:
@@ -58,6 +61,24 @@ async def test_watchdog_is_fed_from_join_until_clean_shutdown(tmp_path: Path) ->
     daemon.watch.close(clean=True)
     assert device.read_bytes().lstrip(b"\0") == b"V"
     assert daemon.events == [LogEvent.WATCHDOG_ARMED, LogEvent.WATCHDOG_DISARMED]
+
+
+@pytest.mark.parametrize(("own_seconds", "feed_seconds"), [(4, 2), (60, 30), (0, 0.5)])
+async def test_drivers_own_timeout_sets_the_pace(
+    tmp_path: Path, own_seconds: int, feed_seconds: float
+) -> None:
+    device = tmp_path / "watchdog"
+    device.touch()
+    daemon = Daemon(device, ioctl=FixedDriver(own_seconds).ioctl, seconds=6)
+    daemon.watch.joined()
+    timer = daemon.watch._timer
+    assert timer is not None
+    daemon.now_ns += int(feed_seconds * SECOND)
+    assert timer.when() == daemon.now_ns / SECOND
+    timer._run()
+    assert device.read_bytes() == b"\0"
+    assert daemon.events == [LogEvent.WATCHDOG_TIMEOUT_DIFFERS]
+    daemon.watch.close(clean=True)
 
 
 async def test_watchdog_stays_armed_after_a_failure(tmp_path: Path) -> None:

@@ -26,6 +26,7 @@ from unisono.engine.ipc_interface import ClientConnected, ClientRequest, Service
 from unisono.engine.ring_interface import Leave
 from unisono.engine.services import ServiceManager
 from unisono.engine.services.votequorum import Votequorum
+from unisono.engine.services.votes import ALIVE, REGISTERED
 from unisono.engine.wire.ipc import votequorum as ipc
 from unisono.engine.wire.ipc.cmap import encode_set
 from unisono.engine.wire.ipc.qb import decode_status, message_id
@@ -491,12 +492,40 @@ def test_master_wins_makes_whole_partition_quorate() -> None:
     assert "master_wins" in str(bus.nodes[NodeId(2)].engine.status()["quorum_reason"])
 
 
-def test_device_is_rejected_with_incompatible_option() -> None:
-    client = VotequorumClient(cluster(3, quorum=LAST_MAN_STANDING), 1)
-    assert client.execute(ipc.encode_device_name(REGISTER, b"device")) == CsError.ACCESS
-    ring = RingId(NodeId(1), RingSeq(4))
-    assert client.execute(encode_poll(ipc.Poll(b"device", True, ring))) == CsError.ACCESS
-    assert client.execute(encode_master_wins(b"device", allow=True)) == CsError.ACCESS
+@in_one_test(
+    "quorum",
+    [
+        QuorumSettings(votequorum=True, expected_votes=2, two_node=True, wait_for_all=True),
+        QuorumSettings(votequorum=True, expected_votes=2, auto_tie_breaker=True),
+        replace(LAST_MAN_STANDING, expected_votes=2),
+        replace(DOWNSCALE, expected_votes_tracking=False),
+    ],
+)
+def test_device_registers_but_never_counts_with_incompatible_option(quorum: QuorumSettings) -> None:
+    bus = Bus(Node(node, ServiceManager(settings(node, 2, quorum=quorum))) for node in (1, 2))
+    bus.form([1], [2])
+    bus.settle()
+    service = bus.nodes[NodeId(2)].engine.votequorum
+    service.state.device.votes = 1  # as a peer with an older file would announce
+    device = DeviceProgram(bus, 2)
+    assert device.execute(encode_master_wins(device.name, allow=True)) == CsError.OK
+    assert device.poll() == CsError.OK
+    bus.settle()
+    assert (votes(bus, 2)[1], quorate(bus)) == (1, [False, False])
+    assert service.state.device.flags == REGISTERED | ALIVE
+    bus.form([1, 2])
+    bus.settle()
+    assert quorate(bus) == [True, True], "the new ring does not wait for the device"
+
+
+@in_one_test(("members", "is_decisive"), [([1], False), ([1, 2], True), ([1, 2, 3], False)])
+def test_status_says_whether_the_device_would_restore_quorum(
+    members: list[int], is_decisive: bool
+) -> None:
+    bus = cluster(4, quorum=replace(DEVICE, expected_votes=5))
+    bus.form(members, [node for node in range(1, 5) if node not in members])
+    bus.settle()
+    assert bus.nodes[NodeId(1)].engine.status()["quorum_device_is_decisive"] == is_decisive
 
 
 @in_one_test("request_id", list(Request))

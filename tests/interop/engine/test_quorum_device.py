@@ -67,3 +67,30 @@ def test_tools_are_served_while_sync_waits_for_stalled_device(kinds: str) -> Non
             lambda: "Connected" in lab.run(1, "corosync-qdevice-tool", "-s").stdout,
             describe=lambda: lab.device_log(1),
         )
+
+
+def test_doctor_and_metrics_name_failing_heuristics_and_a_lost_arbiter() -> None:
+    def await_metrics(*lines: str) -> None:
+        def scrape() -> str:
+            return lab.run(1, UNISONO, "metrics").stdout
+
+        wait_until(lambda: set(lines) <= set(scrape().splitlines()), describe=scrape, pause=0.5)
+
+    with DeviceLab("uu", heuristics=True) as lab:
+        lab.start_daemons()
+        lab.start_program()
+        await_metrics("unisono_heuristics_pass 1.0", "unisono_arbiter_connected 1.0")
+        lab.set_healthy(1, False)
+        await_metrics("unisono_heuristics_pass 0.0")
+        assert "heuristics fail on this node" in lab.run(1, UNISONO, "doctor").stdout
+        lab.set_healthy(1, True)
+        lab.stop(2)
+        lab.wait_summary("node 2 is stopped", {1: "yes 2"})
+        lab.stop_program(lab.arbiter_host)
+        await_metrics(
+            'unisono_quorum_device_state{state="votes"} 0.0', "unisono_arbiter_connected 0.0"
+        )
+        assert (
+            "its vote would restore quorum: corosync-qdevice is not connected to the arbiter at "
+            "host3:5403" in lab.run(1, UNISONO, "doctor").stdout
+        )

@@ -381,9 +381,11 @@ def _format_text(
 def format_last_minute(minute: LastMinute) -> Iterator[str]:
     """Yield the lines of a timeline, followed by an empty one."""
     end = "it ended" if minute["this_boot"] else "this host went down"
-    end = "it was stopped" if minute["stopped"] else end
     saved = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(minute["saved"]))
-    yield f"The last minute that unisonod saved before {end} (at {saved}):"
+    if minute["stopped"]:  # an orderly exit saves nothing, so the save says nothing about it
+        yield f"A unisonod that was later shut down cleanly saved an incident at {saved}:"
+    else:
+        yield f"The last minute that unisonod saved before {end} (saved at {saved}):"
     for moment in minute["events"]:
         seconds, millis = divmod(int(moment["time"] * 1000), 1000)
         clock = time.strftime("%H:%M:%S", time.localtime(seconds))

@@ -16,7 +16,7 @@ from unisono.cli.doctor.evidence import (
     worst,
 )
 from unisono.cli.doctor.link_rules import blame
-from unisono.cli.doctor.report import Cause, Finding
+from unisono.cli.doctor.report import Cause, Finding, capitalize
 from unisono.engine.incidents import Kind
 
 INTERFACE_POLL_SECONDS: Final = 10.0
@@ -49,7 +49,7 @@ def check_configuration(evidence: Evidence) -> Iterator[Finding]:
         problem, _, remedy = group[0].detail.partition(": ")
         failure = "authenticate each other" if nodes == evidence.nodes else "be authenticated"
         text = f"{evidence.names(nodes)} cannot {failure}: {problem}"
-        yield evidence.finding(Cause.KEY_MISMATCH, nodes, span(group), text, _capitalize(remedy))
+        yield evidence.finding(Cause.KEY_MISMATCH, nodes, span(group), text, capitalize(remedy))
     for group in concurrent(evidence.episodes(Kind.CONFIG_MISMATCH)):
         yield _misconfiguration(evidence, group)
 
@@ -342,7 +342,3 @@ def _instants(episodes: list[Episode]) -> list[float]:
     """Return the distinct moments that several observers report, each at its first report."""
     reports = sorted(at for episode in episodes for at in (episode.period.start, episode.last))
     return [at for index, at in enumerate(reports) if not index or at - reports[index - 1] > 2]
-
-
-def _capitalize(text: str) -> str:
-    return text[:1].upper() + text[1:]

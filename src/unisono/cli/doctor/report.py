@@ -56,6 +56,8 @@ class Cause(StrEnum):
     JOINING = "joining"
     NO_QUORUM = "no_quorum"
     QUORUM_DEVICE = "quorum_device"
+    HEURISTICS = "heuristics"
+    WATCHDOG = "watchdog"
     QUORUM_CONFIG = "quorum_config"
     UNSAFE_FENCING = "unsafe_fencing"
     UNSAFE_UNIT = "unsafe_unit"
@@ -109,6 +111,11 @@ class Report(NamedTuple):
     findings: Sequence[Finding] = ()
     notes: Sequence[str] = ()
     """Limitations of a set-up that works as configured, and checks that were not possible."""
+
+
+def capitalize(text: str) -> str:
+    """Return a phrase as the beginning of a sentence."""
+    return text[:1].upper() + text[1:]
 
 
 def report_running(

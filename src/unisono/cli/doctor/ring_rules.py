@@ -4,7 +4,7 @@ Current faults come before those that have ended, and causes before their conseq
 is examined first, because its own faults make healthy peers look faulty. After the rules that find
 causes, others report each change of the ring that no finding explains, so that none passes for
 health. The rules about the ring as a whole are here; those about one node or link are in
-`node_rules` and `link_rules`.
+`node_rules`, `link_rules` and `device_rules`.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from unisono._base.levels import Levels, common
 from unisono.cli.doctor import link_rules, node_rules, process_rules, setup_rules
+from unisono.cli.doctor.device_rules import check_quorum_device, check_watchdog
 from unisono.cli.doctor.evidence import (
     LEAD_SECONDS,
     RECOVERY_SECONDS,
@@ -29,7 +30,6 @@ from unisono.cli.doctor.network_rules import check_network
 from unisono.cli.doctor.node_rules import claim_rejection
 from unisono.cli.doctor.report import Cause, Commands, Finding, Report, State
 from unisono.cli.health import describe_level, describe_releases, nodes_by_release
-from unisono.engine.config.load import DEFAULT_CLUSTER_NAMES
 from unisono.engine.incidents import Kind
 
 if TYPE_CHECKING:
@@ -41,7 +41,6 @@ CLOCK_OFFSET_MS_MIN: Final = 1_000
 """Clock offset worth reporting, because it reorders merged log lines."""
 ANSWER_MS_MAX: Final = 1_000
 """The age beyond which a row was not an answer to the doctor's own requests."""
-_WAIT_FOR_ALL: Final = "wait_for_all"
 _TRY_AGAIN: Final = "Wait a few seconds, then run `unisono doctor` again"
 _HARMLESS: Final = (Cause.CLIENT_BACKLOG, Cause.DISK_ERROR)
 """The causes that never remove a node from the ring."""
@@ -89,7 +88,8 @@ def examine(
     findings.sort(key=lambda finding: _rank(finding, evidence.now))
     if is_reforming(status) and not evidence.out_of_sight:
         findings.append(_reforming(evidence))
-    findings += [*_check_quorum(status), *_check_quorum_device(evidence), *_check_clocks(evidence)]
+    findings += [*check_quorum_device(evidence), *_check_quorum(status)]
+    findings += [*check_watchdog(evidence), *_check_clocks(evidence)]
     if not status.get("quorate", True) or is_reforming(status):
         state = State.NOT_SERVING
     elif any(finding.end is None for finding in findings):
@@ -120,11 +120,8 @@ def _with_setup(evidence: Evidence, findings: list[Finding], pid: int) -> list[F
 
 
 def _supersedes(cause: Finding, symptom: Finding) -> bool:
-    if cause.nodes != symptom.nodes:
-        return False
-    if cause.cause is Cause.STORAGE:
-        return symptom.cause is Cause.DISK_ERROR and "No space left" in symptom.text
-    return cause.cause is Cause.PAUSED and symptom.cause in (Cause.PAUSED, Cause.LATENCY)
+    is_stall = cause.cause is Cause.PAUSED and symptom.cause in (Cause.PAUSED, Cause.LATENCY)
+    return is_stall and cause.nodes == symptom.nodes
 
 
 def is_reforming(status: Status) -> bool:
@@ -261,60 +258,15 @@ def _check_quorum(status: Status) -> Iterator[Finding]:
         remedy = (
             "Fix any fault that is listed before this one; `corosync-quorumtool` shows the votes"
         )
-    if _WAIT_FOR_ALL in reason:
+    elif status.get("quorum_device_is_decisive"):
+        remedy += ", or restore the quorum device's vote"
+    # A daemon of release 0.6.0 has no such key.
+    if status.get("waits_for_all", "wait_for_all" in reason):
         remedy += (
             "; if you are sure that they are powered off, run `unisono corosync cmapctl -s "
             "quorum.cancel_wait_for_all u8 1`"
         )
     yield Finding(f"No quorum: {reason}", remedy, Cause.NO_QUORUM)
-
-
-def _check_quorum_device(evidence: Evidence) -> Iterator[Finding]:
-    """Report an unresponsive or abstaining quorum device, and an ambiguous cluster name."""
-    status = evidence.status
-    restart = evidence.commands._replace(name="corosync-qdevice", unit="corosync-qdevice")
-    peers = {int(node): state for node, state in status.get("peer_quorum_devices", {}).items()}
-    if status.get("quorum_device") in ("absent", "silent"):
-        yield Finding(
-            "A quorum device is configured, but corosync-qdevice is not communicating with this "
-            "daemon",
-            f"First {restart.restart}, then check `corosync-qdevice-tool -s`",
-            Cause.QUORUM_DEVICE,
-        )
-    if status.get("quorum_device") == "abstains" and evidence.nodes <= evidence.members:
-        yield Finding(
-            "The quorum device is not voting although all nodes are present",
-            "Check its connection to the arbiter with `corosync-qdevice-tool -s`",
-            Cause.QUORUM_DEVICE,
-        )
-    if nodes := [node for node, state in peers.items() if state in ("absent", "silent")]:
-        yield Finding(
-            f"corosync-qdevice is not communicating with the daemon on {evidence.names(nodes)}, "
-            "where the device's vote would be missing if other nodes failed",
-            f"There, first {restart.restart}, then check `corosync-qdevice-tool -s`",
-            Cause.QUORUM_DEVICE,
-            tuple(nodes),
-        )
-    nodes = [node for node, state in peers.items() if state == "abstains"]
-    if nodes and evidence.nodes <= evidence.members:
-        yield Finding(
-            f"The quorum device is not voting on {evidence.names(nodes)} although all nodes are "
-            "present",
-            "There, check its connection to the arbiter with `corosync-qdevice-tool -s`",
-            Cause.QUORUM_DEVICE,
-            tuple(nodes),
-        )
-    daemon = status.get("daemon", {})
-    name = daemon.get("cluster_name")
-    if daemon.get("quorum_device") and name in DEFAULT_CLUSTER_NAMES:
-        yield Finding(
-            f"The cluster uses a quorum device and still has the default name {name}: if the "
-            "arbiter serves another cluster with that name, a node may be denied the device's "
-            "vote",
-            "Stop all nodes, give each cluster a unique totem.cluster_name, and regenerate the "
-            "device's certificates",
-            Cause.QUORUM_DEVICE,
-        )
 
 
 def check_refused(evidence: Evidence) -> Iterator[Finding]:

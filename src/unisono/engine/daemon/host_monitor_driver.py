@@ -12,7 +12,7 @@ import os
 import struct
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 import psutil
 
@@ -31,10 +31,18 @@ from unisono.engine.daemon.host_monitor import (
     Request,
 )
 
+if TYPE_CHECKING:
+    from unisono.engine.status import WatchdogStatus
+
+WDIOC_GETSUPPORT: Final = 0x8028_5700
 WDIOC_SETOPTIONS: Final = 0x8004_5704
 WDIOC_SETTIMEOUT: Final = 0xC004_5706
+WDIOC_GETTIMEOUT: Final = 0x8004_5707
 WDIOS_DISABLECARD: Final = 1
 MAGIC_CLOSE: Final = b"V"
+SHORTEST_TIMEOUT_SECONDS: Final = 1
+"""What is assumed of a driver that does not reveal its timeout."""
+_INFO_BYTES: Final = 40
 _NUMBER: Final = struct.Struct("i")
 Ioctl: TypeAlias = Callable[[int, int, bytes], bytes]
 
@@ -57,12 +65,21 @@ class Watchdog:
         self._ioctl = ioctl
         self._descriptor = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
         try:
-            answer = ioctl(self._descriptor, WDIOC_SETTIMEOUT, _NUMBER.pack(timeout_seconds))
+            self.timeout_seconds = self._set_timeout(timeout_seconds)
+            """The timeout in effect, which the driver may have chosen, or 0 if it is unknown."""
         except OSError:
             self.disarm()
             raise
-        self.timeout_seconds: int = _NUMBER.unpack(answer)[0]
-        """The timeout in effect, which the driver may have rounded."""
+
+    def _set_timeout(self, seconds: int) -> int:
+        """Return the resulting timeout. The driver's own protects better than no watchdog."""
+        for request in (WDIOC_SETTIMEOUT, WDIOC_GETTIMEOUT):
+            with suppress(OSError):
+                answer = self._ioctl(self._descriptor, request, _NUMBER.pack(seconds))
+                return int(_NUMBER.unpack(answer)[0])
+        # Every driver supports this one, so a file that is no watchdog does not pass for armed.
+        self._ioctl(self._descriptor, WDIOC_GETSUPPORT, bytes(_INFO_BYTES))
+        return 0
 
     def feed(self) -> None:
         """Restart the timeout. Raise OSError on failure."""
@@ -112,6 +129,8 @@ class HostMonitorDriver:
     ) -> None:
         self.monitor = HostMonitor(settings)
         self._device = settings.device
+        self._configured_seconds = settings.timeout_ns // SECOND
+        self._error = ""
         self._on_log = on_log
         self._on_measured = on_measured
         self._clock = clock
@@ -129,6 +148,18 @@ class HostMonitorDriver:
     def joined(self) -> None:
         """Arm the watchdog, if one is configured, now that the node is a member."""
         self._submit(Joined())
+
+    def status(self) -> WatchdogStatus | None:
+        """Return the state of the watchdog, or None if none is configured."""
+        if not self._device:
+            return None
+        return {
+            "device": self._device,
+            "armed": self._watchdog is not None,
+            "timeout_seconds": (self._watchdog.timeout_seconds or None) if self._watchdog else None,
+            "configured_seconds": self._configured_seconds,
+            "error": self._error,
+        }
 
     def close(self, *, clean: bool) -> None:
         """Stop monitoring. Unless `clean` is set, the watchdog stays armed and resets the node."""
@@ -187,16 +218,26 @@ class HostMonitorDriver:
         try:
             watchdog = self._watchdog = self._arm(self._device, timeout_seconds)
         except OSError as error:
-            text = f"{self._device}: {errno_hint(error)}"
-            self._on_log(Log(LogEvent.WATCHDOG_FAILED, text=text))
+            self._fail(error)
             return
-        self.monitor.submit(Armed(watchdog.timeout_seconds), now)
-        self._on_log(Log(LogEvent.WATCHDOG_ARMED, watchdog.timeout_seconds, text=self._device))
+        actual = watchdog.timeout_seconds
+        self.monitor.submit(Armed(actual or SHORTEST_TIMEOUT_SECONDS), now)
+        if actual == timeout_seconds:
+            self._on_log(Log(LogEvent.WATCHDOG_ARMED, actual, text=self._device))
+        else:
+            own = f"of {actual} s" if actual else "that it does not reveal"
+            text = f"{self._device} is armed, but its driver uses a timeout {own}"
+            self._on_log(Log(LogEvent.WATCHDOG_TIMEOUT_DIFFERS, timeout_seconds, actual, text))
 
     def _feed(self) -> None:
         assert self._watchdog is not None, "the watchdog must be armed before it is fed"
         try:
             self._watchdog.feed()
         except OSError as error:
-            text = f"{self._device}: {errno_hint(error)}"
-            self._on_log(Log(LogEvent.WATCHDOG_FAILED, text=text))
+            self._fail(error)
+        else:
+            self._error = ""
+
+    def _fail(self, error: OSError) -> None:
+        self._error = errno_hint(error)
+        self._on_log(Log(LogEvent.WATCHDOG_FAILED, text=f"{self._device}: {self._error}"))

@@ -31,6 +31,7 @@ from unisono.blackbox.control import BlackboxControl
 from unisono.engine.client.discovery import libqb_endpoint, status_endpoint, stream_endpoint
 from unisono.engine.config.changes import NamesResolvable, ReloadRequested, SettingsChanged
 from unisono.engine.config.settings import NodeSettings, Settings
+from unisono.engine.daemon.arbiter_monitor import ArbiterMonitor
 from unisono.engine.daemon.client_statistics import ClientStatistics, Counters, PauseStatistics
 from unisono.engine.daemon.host_monitor import RESOURCES
 from unisono.engine.daemon.host_monitor_driver import HostMonitorDriver
@@ -61,6 +62,7 @@ from unisono.engine.ring_interface import Leave, Left, NodeDown, StoreRingSeq
 from unisono.engine.services import Role, is_allowed
 from unisono.engine.services.cmap_keys import LINKS_PREFIX, RingStatistics
 from unisono.engine.services.stream import UNREAD_BYTES_MAX, limit_diagnosis
+from unisono.engine.services.votes import describe_device
 from unisono.engine.totem import Reconfigure, Start, Totem
 
 if TYPE_CHECKING:
@@ -95,7 +97,7 @@ class Node:
         "_loop", "_network", "_observer", "_pauses", "_reloader", "_ring_seq", "_services",
         "_settings", "_name_retries", "_totem", "_votes_file", "blackbox", "counters", "end_batch",
         "_status_socket", "formed", "on_log", "status_line", "stopped", "submit", "submit_run",
-        "_self_check", "_warnings",
+        "_self_check", "_warnings", "_arbiter", "_is_system_wide",
     )  # fmt: skip
 
     def __init__(
@@ -204,6 +206,10 @@ class Node:
             clock=clock,
             loop=self._loop,
         )
+        self._is_system_wide = instance.directory is None
+        self._arbiter = ArbiterMonitor(
+            lambda: describe_device(self._services.votequorum.state.device.flags)
+        )
         self._services.cmap.provide(RESOURCES, self._host.monitor.cmap_keys)
         # Implement `Handler` with the driver's bound methods, which saves a call per message.
         self.submit = self._driver.submit_client_event
@@ -260,6 +266,7 @@ class Node:
         self._observer.start()
         self._retry_unresolved_names()
         self._host.start()
+        self._monitor_arbiter()
         self._warnings.watch(self._settings.ring)
         self.formed.add_done_callback(self._on_formed)
         self._driver.submit(Start())
@@ -290,6 +297,7 @@ class Node:
         """Release all resources without notifying the peers. This is idempotent."""
         self._driver.stop()
         self._host.close(clean=self._exit_status != EXIT_FATAL_ERROR)
+        self._arbiter.set_enabled(is_enabled=False)
         self._reloader.close()
         self._absent_nodes.close()
         self._warnings.close()
@@ -364,11 +372,17 @@ class Node:
         if settings != previous:
             self._log.configure(settings.logging)
             self._warnings.watch(settings.ring)
+            self._monitor_arbiter()
             removed = set(self._totem.members) - {node.node_id for node in settings.nodes}
             self._reconfigure_ring(
                 tuple(node for node in previous.nodes if node.node_id in removed)
             )
             self._retry_unresolved_names()
+
+    def _monitor_arbiter(self) -> None:
+        # The host's corosync-qdevice does not belong to a daemon in an instance directory.
+        has_device = bool(self._settings.quorum.device_model)
+        self._arbiter.set_enabled(is_enabled=has_device and self._is_system_wide)
 
     def _reconfigure_ring(self, departing: tuple[NodeSettings, ...] = ()) -> None:
         """Pass the settings to the ring and the network.
@@ -459,6 +473,8 @@ class Node:
             "node_id": self._settings.node_id,
             "cluster_name": self._settings.cluster_name,
             "quorum_device": self._settings.quorum.device_model,
+            "arbiter": self._arbiter.status(),
+            "watchdog": self._host.status(),
             "nodelist": {
                 str(node.node_id): list(filter(None, node.addresses))
                 for node in self._settings.nodes

@@ -195,9 +195,11 @@ class Votequorum(Service):
             },
             "quorum_reason": reason,
             "quorum_shortage": "" if state.verdict.quorate and not is_lost else reason,
+            "waits_for_all": state.waits_for_all and state.total_votes < state.expected_votes,
         }
         if state.options.device_model:
             status["quorum_device"] = describe_device(state.device.flags)
+            status["quorum_device_is_decisive"] = state.lacks_only_device
             status["peer_quorum_devices"] = {
                 str(node): describe_device(voter.flags)
                 for node, voter in sorted(state.voters.items())
@@ -230,7 +232,7 @@ class Votequorum(Service):
         if options.expected_votes_tracking:
             yield CMAP_PREFIX + "ev_tracking_barrier", U32, state.highest_expected
         if options.device_model:
-            yield CMAP_PREFIX + "qdevice_can_operate", U8, int(state.device.is_allowed)
+            yield CMAP_PREFIX + "qdevice_can_operate", U8, int(state.device.may_vote)
             wins = int(bool(state.device.flags & MASTER_WINS))
             yield CMAP_PREFIX + "qdevice_master_wins", U8, wins
 
@@ -619,8 +621,6 @@ class Commands:
     def register(self, client: VotequorumClient, message: memoryview) -> bytes | None:
         """Handle QDEVICE_REGISTER. The reply is deferred until the registration is delivered."""
         name, device = ipc.decode_device_name(message), self._device
-        if not device.is_allowed:
-            return _status_reply(CsError.ACCESS)
         if device.flags & REGISTERED:
             return _status_reply(CsError.OK if name == device.name else CsError.EXIST)
         if self._registering is not None:
@@ -678,8 +678,6 @@ class Commands:
     def poll(self, _client: VotequorumClient, message: memoryview) -> bytes:
         """Handle QDEVICE_POLL, rejecting a vote that was cast for a different ring."""
         poll, context = ipc.decode_poll(message), self._context
-        if not self._device.is_allowed:
-            return _status_reply(CsError.ACCESS)
         if self._device.flags & REGISTERED and poll.ring != context.ring:
             return _status_reply(CsError.MESSAGE_ERROR)
         error_reply = self._check_device(poll.name)
@@ -692,13 +690,10 @@ class Commands:
     def master_wins(self, _client: VotequorumClient, message: memoryview) -> bytes:
         """Handle QDEVICE_MASTER_WINS."""
         name, allow = ipc.decode_master_wins(message)
-        if not self._device.is_allowed:
-            return _status_reply(CsError.ACCESS)
         error_reply = self._check_device(name)
         if error_reply is not None:
             return error_reply
-        flags = self._device.flags & ~MASTER_WINS
-        self._device.flags = flags | (MASTER_WINS if allow else 0)
+        self._device.set_master_wins(is_allowed=bool(allow))
         self._on_device_changed()
         return _status_reply(CsError.OK)
 

@@ -131,6 +131,16 @@ class QuorumState:
         return self.options.wait_for_all and not self.verdict.quorate
 
     @property
+    def lacks_only_device(self) -> bool:
+        """Whether the partition is not quorate, but would be with the device's vote."""
+        if self.verdict.quorate or self.device.votes_cast or self.rivals:
+            return False
+        total = self.total_votes + self.device.votes
+        if self.waits_for_all:
+            return total >= self.expected_votes
+        return self.is_enough(total, self.expected_votes)
+
+    @property
     def electorate(self) -> Electorate:
         """A snapshot of the votes and options, from which others can predict quorum."""
         options = self.options
@@ -495,8 +505,12 @@ class QuorumDevice:
         """Whether synchronisation is waiting for the device to poll."""
 
     @property
-    def is_allowed(self) -> bool:
-        """Whether the quorum options permit a device. It may register before it is given votes."""
+    def may_vote(self) -> bool:
+        """Whether the quorum options let a device influence quorum.
+
+        Otherwise it may register and poll, as with Corosync, but to no effect. Under two_node, for
+        example, its vote would stand in for the absent node and end wait_for_all on both sides.
+        """
         settings = self._settings
         return not (
             settings.two_node
@@ -514,8 +528,8 @@ class QuorumDevice:
         """Apply new settings, and unregister the device if they no longer permit one."""
         if settings.device_votes != self._settings.device_votes:
             self.votes = settings.device_votes
-        self._settings = settings
-        if not self.is_allowed:
+        could_vote, self._settings = self.may_vote, settings
+        if could_vote and not self.may_vote:
             self.unregister()
 
     def register(self, name: bytes) -> None:
@@ -531,13 +545,19 @@ class QuorumDevice:
 
     def poll(self, now: Nanos, *, casts_vote: bool) -> None:
         """Record a poll for the current ring and restart the timeout."""
-        self.flags = self.flags & ~CASTS_VOTE | ALIVE | (CASTS_VOTE if casts_vote else 0)
+        vote = CASTS_VOTE if casts_vote and self.may_vote else 0
+        self.flags = self.flags & ~CASTS_VOTE | ALIVE | vote
         self.due = Nanos(now + self._settings.device_timeout_ns)
         self.is_poll_awaited = False
 
+    def set_master_wins(self, *, is_allowed: bool) -> None:
+        """Set whether this node is quorate whenever another member has the device's vote."""
+        wins = MASTER_WINS if is_allowed and self.may_vote else 0
+        self.flags = self.flags & ~MASTER_WINS | wins
+
     def ring_changed(self, now: Nanos) -> None:
         """Wait for a live device to poll again, since its vote applied to the previous ring."""
-        if self.flags & ALIVE:
+        if self.flags & ALIVE and self.may_vote:
             self.due = Nanos(now + self._settings.device_sync_timeout_ns)
             self.is_poll_awaited = True
 
