@@ -1,5 +1,6 @@
 """Transfers of more than 50 MB, through a URL whose first member is a backup."""
 
+import asyncio
 import json
 import signal
 import subprocess
@@ -9,8 +10,10 @@ from pathlib import Path
 
 import pytest
 
+import unisono
 from tests.rigs.processes.members import SECONDS_MAX, UNISONO, command
 from tests.support.large_store import DATA_BYTES, KEYS, LargeStore, large_store
+from unisono import blocking
 from unisono.store.client.remote.channel import FAILOVER_TICKS, TICK_SECONDS
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
@@ -49,6 +52,25 @@ def test_listing_of_keys(store: LargeStore) -> None:
     lines = ask(store, "data", "get", "items").splitlines()
     assert len(lines) == KEYS
     assert {line.partition("\t")[0] for line in lines} == store.items.keys()
+
+
+@pytest.mark.parametrize("transfer", ["scan", "mirror"])
+def test_blocking_client(store: LargeStore, transfer: str) -> None:
+    url, credentials = store.find_url()[0], store.cluster.credentials
+    with blocking.connect(url, credentials=credentials, timeout=SECONDS_MAX) as client:
+        items = client.open("items", blocking.Dict[str, bytes])
+        assert dict(items.items() if transfer == "scan" else items.mirror()) == store.items
+
+
+@pytest.mark.parametrize("transfer", ["scan", "mirror"])
+async def test_asyncio_client(store: LargeStore, transfer: str) -> None:
+    url, credentials = (await asyncio.to_thread(store.find_url))[0], store.cluster.credentials
+    async with unisono.connect(url, credentials=credentials, timeout=SECONDS_MAX) as client:
+        items = await client.open("items", unisono.Dict[str, bytes])
+        if transfer == "scan":
+            assert {key: value async for key, value in items.items()} == store.items
+        else:
+            assert dict(await items.mirror()) == store.items
 
 
 def test_piped_backup_waits_for_its_member(store: LargeStore, tmp_path: Path) -> None:

@@ -7,12 +7,13 @@ import shutil
 import subprocess
 import tracemalloc
 from collections.abc import Callable, Iterator
-from contextlib import closing, suppress
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from tests.replication.storage.model import NAME, Model, load, opened, with_lists
+from tests.support.volumes import FORMATS, fill_up, mounted
 from unisono._base.errors import StorageError
 from unisono._base.limits import KIB, MIB
 from unisono.replication.protocol.settings import Space
@@ -75,49 +76,10 @@ def test_volume_without_a_size_is_not_full(tmp_path: Path, monkeypatch: pytest.M
         assert store.reserve(Space(MIB, MIB)).room_bytes > 2**40
 
 
-FORMATS = {
-    "ext4": (64, "mkfs.ext4 -q -m0"),
-    "xfs": (300, "mkfs.xfs -q"),
-    "btrfs": (128, "mkfs.btrfs -q"),
-}
-"""The size in MiB of a small volume of each file system, and the command that formats it."""
-FREE_BYTES = 24 * MIB
-
-
 @pytest.fixture(params=["tmpfs", *FORMATS])
 def volume(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]:
-    """Mount a file system on which about 24 MiB are free."""
-    (top := tmp_path / "volume").mkdir()
-    source: list[str | Path] = ["-t", "tmpfs", "-o", f"size={FREE_BYTES},mode=700", "volume"]
-    if request.param in FORMATS:
-        size, command = FORMATS[request.param]
-        if not shutil.which(command.split()[0]):
-            pytest.skip(f"needs {command.split()[0]}")
-        (image := tmp_path / "image").touch()
-        os.truncate(image, size * MIB)
-        subprocess.run([*command.split(), image], check=True, capture_output=True)
-        source = ["-o", "loop", image]
-    if subprocess.call(["mount", *source, top]):
-        pytest.skip("cannot mount a file system")
-    try:
-        if (excess := shutil.disk_usage(top).free - FREE_BYTES) > 0:
-            with (top / "unused").open("wb") as file:
-                os.posix_fallocate(file.fileno(), 0, excess)
+    with mounted(request.param, tmp_path) as top:
         yield top
-    finally:
-        subprocess.check_call(["umount", "--lazy", top])
-        (tmp_path / "image").unlink(missing_ok=True)
-
-
-def fill_up(volume: Path) -> None:
-    """Take every free block. The sync makes all pages clean, so that a write needs its block."""
-    with (volume / "other").open("ab", buffering=0) as file:
-        for size in (MIB, 4 * KIB):
-            subprocess.check_call(["sync", "-f", volume])
-            with suppress(OSError):
-                for _ in range(1_000):
-                    file.write(bytes(size))
-    subprocess.check_call(["sync", "-f", volume])
 
 
 @pytest.mark.root
