@@ -60,7 +60,8 @@ def hide() -> None:
         for each in [each for each in vars(module) if each.startswith((*prefixes.split(),))]:
             delattr(module, each)
     sysconfig.get_config_vars()
-    for name in ("ctypes", "shutil", "urllib.request", "uuid"):  # these would look for real macOS
+    # These would look for real macOS.
+    for name in ("ctypes", "psutil", "shutil", "urllib.request", "uuid"):
         import_module(name)
     for name in ("stat", "lstat", "readlink"):
         guard(name)
