@@ -1,6 +1,6 @@
 """Functions on data directories and backups, and the results of `Cluster.admin`."""
 
-from unisono.replication.status import StoreMember, StoreStatus, StoreWait
+from unisono.replication.status import StoreCondition, StoreMember, StoreStatus, StoreWait
 from unisono.store.server.admin.offline import (
     StoreReport,
     backup_store,
@@ -18,6 +18,7 @@ __all__ = [
     "LockInfo",
     "MemoryQuota",
     "ObjectInfo",
+    "StoreCondition",
     "StoreMember",
     "StoreReport",
     "StoreStatus",

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, get_args, get_type_hints
 
 import pytest
+from msgspec import msgpack, to_builtins
 
 import unisono
 from tests.cli.scrapes import read_values
@@ -25,7 +26,7 @@ from unisono.replication.status import StoreWait
 from unisono.store import limits
 from unisono.store.commands.member.service import Health
 from unisono.store.metrics import WAIT_KINDS
-from unisono.store.server.admin.overview import ClientSummary, Overview
+from unisono.store.server.admin.overview import ClientSummary, Overview, decode_overview
 from unisono.store.server.queries import monitoring
 from unisono.store.server.queries.monitoring import summarize_member
 from unisono.store.state.catalog import Catalog
@@ -79,7 +80,12 @@ def test_absent_voter_and_lost_majority_are_reported() -> None:
         values = read_values(await nodes[2].admin.metrics())
         assert values["unisono_store_ready",] == values["unisono_store_voter_present", "node1"] == 0
         assert values["unisono_store_waiting", "majority"] == 1
-        assert not (await read(nodes[2])).primary
+        assert not (store := await read(nodes[2])).primary
+        assert values["unisono_store_verdict", "unavailable"] == 1
+        assert [(each.code, each.fields) for each in store.reasons] == [
+            ("no_majority", {"present": 1, "size": 3, "needed": 2, "missing": ["node1", "node2"]})
+        ]
+        assert 10 < store.age_seconds < 21
 
     simulate(cluster, work)
 
@@ -99,9 +105,49 @@ def test_hung_disks_are_noticed_in_an_idle_cluster(
         assert Cause.SLOW_DISK in causes(await read(nodes[2]))
         hang(nodes[1])
         await asyncio.sleep(6)
-        assert examine_member(Reading(await read(nodes[0])), 0).state is State.NOT_SERVING
+        store = await read(nodes[0])
+        assert examine_member(Reading(store), 0).state is State.NOT_SERVING
+        assert "present" not in [each.state for each in store.members[1:]]
+        assert store.age_seconds >= 2
 
     simulate(Cluster(3), work, tmp_path)
+
+
+def as_released(store: Overview) -> Overview:
+    """Return what a member of release 0.6.0 would have said."""
+    added = "reasons", "warnings", "left_out", "age_seconds"
+    plain = {key: value for key, value in to_builtins(store).items() if key not in added}
+    for wait in plain["waits"]:
+        del wait["code"]
+    for member in plain["members"]:
+        member["state"] = member["state"].replace("unknown", "absent")
+    return decode_overview(msgpack.encode(plain))
+
+
+def test_member_without_its_daemon_says_so_first_and_calls_nobody_absent() -> None:
+    async def work(*nodes: unisono.Cluster) -> None:
+        await (await nodes[1].open("jobs", unisono.Queue)).put("job")
+        await asyncio.sleep(2)
+        driver = nodes[0]._route.member.driver
+        driver.on_daemon_lost()
+        driver._handle = lambda _event: None  # it stays lost
+        await asyncio.sleep(30)
+        store = await read(nodes[0])
+        for each in store, as_released(store):
+            panel = summarize_store(each)
+            assert (panel.verdict, panel.codes) == ("unavailable", ("daemon_lost",))
+            assert causes(each) == [Cause.DAEMON_LOST]
+            assert [(x.state, x.lag) for x in each.members[1:]] == [("unknown", None)] * 2
+            assert not re.search("absent|lagging|present", " ".join(format_panel(panel)))
+            assert panel.age and panel.sample["ready"] is None
+        assert 30 <= store.age_seconds < 32
+        assert store.jobs.oldest_seconds < 5
+        values = read_values(await nodes[0].admin.metrics())
+        assert values["unisono_store_fault", "daemon_lost"] == 1
+        assert values["unisono_store_age_seconds",] >= 30
+        assert ("unisono_store_voter_present", "node2") not in values
+
+    simulate(Cluster(3), work)
 
 
 @pytest.mark.long

@@ -95,7 +95,7 @@ def test_replica_that_lacks_the_level_stops_and_the_others_report_it(old: str) -
             replica.deliver(report(old, THREE, view_id=VIEW), old)
     else:
         replica.deliver(report(old, THREE, view_id=VIEW), old)
-        assert [mismatch in event.reason for event in replica.core.events] == [True]
+        assert [mismatch in str(event.reason) for event in replica.core.events] == [True]
 
 
 @pytest.mark.parametrize(
@@ -126,8 +126,8 @@ def test_view_change_does_not_wait_for_a_peer_with_another_protocol() -> None:
     assert [*map(participants, replica.sent(StartView))] == ["ab"]
     (event,) = replica.core.events
     assert isinstance(event, Mismatch)
-    assert f"protocol level {PROTOCOL_VERSION + 1}, but" in event.reason
-    assert f"supports level {PROTOCOL_VERSION}" in event.reason
+    assert f"protocol level {PROTOCOL_VERSION + 1}, but" in str(event.reason)
+    assert f"supports level {PROTOCOL_VERSION}" in str(event.reason)
 
 
 @pytest.mark.long

@@ -261,7 +261,7 @@ def _show(target: Target, options: argparse.Namespace) -> int:
         exit_status = EXIT_UNHEALTHY
     for reading in readings[-1:]:
         panel = summarize_store(reading.store, reading.error, reading.outage)
-        summary = {"verdict": panel.verdict, "problems": panel.problems}
+        summary = {"verdict": panel.verdict, "problems": panel.problems, "codes": panel.codes}
         result["store"] = summary | (to_builtins(reading.store) or {})
         lines = [*format_panel(panel, ROWS_SHOWN_MAX), "", *lines]
         if not (exit_status or panel.verdict == HEALTHY or target.is_optional(reading)):

@@ -17,7 +17,7 @@ import os
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
 from concurrent.futures import Future, wait
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from math import inf
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -33,7 +33,7 @@ from unisono._os.entropy import random_bytes
 from unisono._os.linux.control_server import OWNER, ControlServer, Response
 from unisono._os.linux.endpoint import Endpoint
 from unisono.replication.protocol.configuration import Reconfiguration, majority
-from unisono.replication.status import StoreStatus, describe_cluster, find_slow_disks, list_waits
+from unisono.replication.status import StoreStatus, describe_cluster, find_slow_disks
 from unisono.replication.storage import maintenance
 from unisono.replication.storage.backup_file import encode_backup, save_backup
 from unisono.replication.storage.records import Progress
@@ -119,7 +119,7 @@ class LogAdmin:
 
     async def status(self) -> StoreStatus:
         """Return the state of the cluster as this member sees it, even without a majority."""
-        return replace(await observe(self._driver), waits=list_waits(self._driver))
+        return await observe(self._driver)
 
     async def add_member(self, name: str, *, timeout: float | None) -> StoreStatus:
         """Make a running member a voter, as soon as it has caught up."""

@@ -17,6 +17,7 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Final
 
+from unisono._base.conditions import Code, Condition, explain
 from unisono._base.errors import (
     ClusterError,
     CommitUnknown,
@@ -151,6 +152,7 @@ class ReplicaDriver:
         """The members of the group, or none while this replica is paused."""
         self._group_members: tuple[ProcessId, ...] = ()
         self._was_synced = False
+        self._synced_until: float | None = None
         self._is_in_doubt = False
         """Whether the daemon has lost its quorum, and perhaps its ring, since the view started."""
         self._lapse_timer: asyncio.TimerHandle | None = None
@@ -255,41 +257,65 @@ class ReplicaDriver:
         return self.core.client.id
 
     @property
-    def mismatches(self) -> tuple[str, ...]:
+    def left_out(self) -> tuple[Condition, ...]:
         """Why each running replica with another version or cluster is left out."""
-        return tuple(map(self.names.show, self.core.mismatches.values()))
+        return tuple(each.rename(self.names.show) for each in self.core.mismatches.values())
 
-    def explain_unavailability(self) -> str:
-        """Return why the replica cannot commit operations, or an empty string if it can."""
+    @property
+    def mismatches(self) -> tuple[str, ...]:
+        """`left_out` as text."""
+        return tuple(map(str, self.left_out))
+
+    @property
+    def age_seconds(self) -> float | None:
+        """For how long the replica has been out of sync, or None if it has never been in sync."""
+        if self.is_synced or self._was_synced:
+            return 0.0
+        return None if self._synced_until is None else self._loop.time() - self._synced_until
+
+    def can_see(self, name: str) -> bool:
+        """Return True if this replica would know whether the one with that stored name takes part.
+
+        Without its daemon it hears nobody. While it is paused, it knows only who is not there.
+        """
+        nodes = {default_host_name(node) for node, _ in self._group_members}
+        return bool(nodes) and not (self.stopped.is_set() or (self._is_paused and name in nodes))
+
+    def list_reasons(self) -> tuple[Condition, ...]:
+        """Return why the replica cannot commit operations, cause first, or nothing if it can."""
         core = self.core
         if self.is_synced:
-            return ""
-        causes = (
-            (self.stopped.is_set(), "this member has stopped"),
-            (self.storage_error, str(self.storage_error)),
-            (core.is_suspended, "this member is waiting for its disk"),
-            (self._is_disconnected, "this member has lost its daemon: check that it is running"),
-            (core.blocked, self._explain_blockage()),
-            (core.state.is_damaged, "this member is waiting for a peer to repair its damaged data"),
-            (not core.peers, "this member has not joined the others yet"),
-        )
-        default = "a view change is in progress, or this member is still catching up"
-        return next((reason for applies, reason in causes if applies), default)
+            return ()
+        if self.stopped.is_set():
+            return (Condition(Code.STOPPED),)
+        own = [Condition(Code.DAEMON_LOST)] if self._is_disconnected else []
+        if self.storage_error:
+            own.append(Condition(Code.DISK_FAILED, error=str(self.storage_error)))
+        elif core.is_suspended:
+            own.append(Condition(Code.DISK_SLOW))
+        if own:
+            return tuple(own)
+        if core.blocked:
+            blockage = (each.rename(self.names.show) for each in core.blocked.conditions)
+            return tuple(dict.fromkeys((*blockage, *self.left_out)))
+        if core.state.is_damaged:
+            return (Condition(Code.DAMAGED),)
+        return (Condition(Code.SYNCING if core.peers else Code.JOINING),)
 
-    def explain_lost_peer(self) -> str:
-        """Return why this replica does not continue without the other of two voters, or ""."""
+    def explain_unavailability(self) -> str:
+        """Return `list_reasons` as text."""
+        return explain(self.list_reasons())
+
+    def explain_lost_peer(self) -> Condition | None:
+        """Return why this replica does not continue without the other of two voters."""
         is_waiting = self.is_blocked or (self._is_paused and len(self._group_members) == 1)
-        return self.names.show(self.core.explain_lost_peer()) if is_waiting else ""
+        reason = self.core.explain_lost_peer() if is_waiting else None
+        return reason and reason.rename(self.names.show)
 
     def on_pair_changed(self) -> None:
         """Act on what `pair` has been told."""
         self.core.on_pair_changed()
         self.poll()
-
-    def _explain_blockage(self) -> str:
-        reason = self.names.show(self.core.blocked.reason) if self.core.blocked else ""
-        mismatches = (each for each in self.mismatches if each not in reason)
-        return "; ".join((reason, *mismatches))
 
     def submit(self, operations: tuple[bytes, ...], callback: CommitCallback) -> None:
         """Submit operations, and call `callback` right after the last one has been executed here.
@@ -503,11 +529,11 @@ class ReplicaDriver:
                 self._follow_pair(event)
                 self._watch(Synced(behind, event.received_bytes))
             elif isinstance(event, Mismatch):
-                LOG.warning("Ignoring another replica: %s", self.names.show(event.reason))
+                LOG.warning("Ignoring another replica: %s", event.reason.rename(self.names.show))
             else:
                 self._watch(Waiting(event.missing, self.names.show(event.reason)))
         if self.is_synced != self._was_synced:
-            self._was_synced = self.is_synced
+            self._was_synced, self._synced_until = self.is_synced, self._loop.time()
             self.on_status()
 
     def _log_view(self, event: Established) -> None:

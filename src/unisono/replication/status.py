@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
 
+from unisono._base.conditions import Code, Condition, explain
 from unisono._base.levels import clean_release
-from unisono.replication.protocol.pair import BOTH_WROTE
+from unisono._base.released_texts import recognize
 
 if TYPE_CHECKING:
     from unisono.replication.driver import ReplicaDriver
@@ -17,6 +19,50 @@ if TYPE_CHECKING:
 _UNPRINTABLE: Final = re.compile(rb"[^ -~]")
 Role: TypeAlias = Literal["voter", "spare", "removed"]
 Presence: TypeAlias = Literal["present", "lagging", "absent", "unknown"]
+WaitKind: TypeAlias = Literal["majority", "disk", "sync", "lock-delay"]
+_WAIT_KINDS: Final[dict[Code, WaitKind]] = {
+    **dict.fromkeys((Code.DISK_FAILED, Code.DISK_SLOW), "disk"),
+    **dict.fromkeys((Code.STOPPED, Code.FAILED, Code.DAEMON_LOST), "sync"),
+    **dict.fromkeys((Code.DAMAGED, Code.JOINING, Code.SYNCING), "sync"),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class StoreCondition:
+    """A reason or a warning. Test its `code`, and show its `text`.
+
+    Example:
+        >>> await cluster.ready()
+        >>> status = await cluster.admin.store_status()
+        >>> any(each.code == "no_majority" for each in status.reasons)
+        False
+    """
+
+    code: str
+    """A stable name from the manual's list of codes. A later release may send others."""
+    text: str
+    """The condition in words, which may change with any release."""
+    fields: dict[str, Any] = field(default_factory=dict, hash=False)
+    """The values in the text. A member of release 0.6.0 sends none."""
+
+    def __str__(self) -> str:
+        return self.text
+
+
+def report(condition: Condition) -> StoreCondition:
+    """Return a condition in the form in which it leaves this process, and is decoded again."""
+    fields: dict[str, Any] = {}
+    for key, value in condition.fields.items():
+        if isinstance(value, Condition):
+            fields[key] = {"code": value.code.value, "fields": report(value).fields}
+        else:
+            fields[key] = [*value] if isinstance(value, tuple) else value
+    return StoreCondition(condition.code.value, str(condition), fields)
+
+
+def read_texts(*texts: str) -> tuple[StoreCondition, ...]:
+    """Return the conditions that a peer of release 0.6.0 has sent as text."""
+    return tuple(StoreCondition(recognize(text).value, text) for text in texts if text)
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +88,8 @@ class StoreMember:
     absent voter automatically. A "removed" member is a spare that is never promoted that way."""
     state: Presence
     """Whether the member is "present", "lagging" (running, but unresponsive, catching up or waiting
-    for its disk) or "absent". The state is "unknown" if the status was read from files."""
+    for its disk) or "absent" (not running, or unreachable). It is "unknown" if the member that
+    answers cannot see the others, as without its daemon, or if the status was read from files."""
     is_durable: bool
     """Whether the member has a data directory. Only an AIS daemon can be without one."""
     release: str = ""
@@ -65,13 +112,15 @@ class StoreWait:
         ()
     """
 
-    kind: Literal["majority", "disk", "sync", "lock-delay"]
+    kind: WaitKind
     """All requests wait for a "majority", for the member's "disk", or for it to get in "sync".
     Only locks wait during a "lock-delay"."""
     text: str
     """The cause, and what an operator can do about it."""
     seconds_left: float | None = None
     """The time until it ends by itself, or None if that is unknown."""
+    code: str = field(default="", compare=False)
+    """The `StoreCondition.code` of the cause."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,6 +185,31 @@ class StoreStatus:
     """The resident memory of the member's process, or 0 if it is unknown."""
     memory_limit_bytes: int = field(default=0, compare=False)
     """The limit of its control group, or else the host's memory, or 0 if it is unknown."""
+    reasons: tuple[StoreCondition, ...] = ()
+    """The parts of `reason`, beginning with the cause."""
+    warnings: tuple[StoreCondition, ...] = ()
+    """The parts of `warning`."""
+    left_out: tuple[StoreCondition, ...] = ()
+    """The `mismatches` with their codes."""
+    age_seconds: float | None = field(default=None, compare=False)
+    """How old the member's knowledge of the cluster is at least: 0 while it is in sync, and None
+    if that is unknown, as before it first is."""
+
+    def __post_init__(self) -> None:
+        """Complete the status of a member of release 0.6.0, which sends only the texts."""
+        missing: dict[str, object] = {
+            "reasons": self.reasons or read_texts(self.reason),
+            "warnings": self.warnings or read_texts(self.warning),
+            "left_out": self.left_out or read_texts(*self.mismatches),
+            "age_seconds": self.age_seconds or 0.0 if self.is_available else self.age_seconds,
+        }
+        if not self.reasons and recognize(self.reason) is Code.DAEMON_LOST:
+            missing["members"] = hide_others(self.members, self.member)
+        missing["waits"] = tuple(
+            x if x.code else replace(x, code=recognize(x.text).value) for x in self.waits
+        )
+        for name, value in missing.items():
+            object.__setattr__(self, name, value)
 
     @property
     def voters(self) -> tuple[str, ...]:
@@ -155,9 +229,10 @@ def describe_cluster(driver: ReplicaDriver, expected_index: int = 0) -> StoreSta
     state = core.state
     configuration = state.executor.configuration
     authority = configuration.authority if configuration else None
-    weakness = core.pair.find_weakness(configuration) if configuration else ""
-    if configuration and configuration.sole:  # the other texts have the hosts' own names
-        weakness = show(weakness)
+    weakness = core.pair.find_weakness(configuration) if configuration else None
+    weakness = Condition(Code.BOTH_WROTE) if state.has_split else weakness
+    warnings = [weakness.rename(show)] if weakness else []
+    reasons = driver.list_reasons()
     members, view = _list_members(driver, configuration, expected_index), core.view
     primary = view.participants[view.primary].member.hex() if view and driver.is_synced else ""
     return StoreStatus(
@@ -168,25 +243,33 @@ def describe_cluster(driver: ReplicaDriver, expected_index: int = 0) -> StoreSta
         last_index=state.log.head.index,
         size=configuration.size if configuration and configuration.cluster else core.settings.size,
         is_available=driver.is_synced,
-        reason=driver.explain_unavailability(),
+        reason=explain(reasons),
         members=members,
         removed=tuple(map(show, configuration.removed)) if configuration else (),
         level=configuration.level if configuration else 0,
         mismatches=driver.mismatches,
         failover=authority.name.lower() if authority else "",
-        warning=BOTH_WROTE if state.has_split else weakness,
-        waits=list_waits(driver),
+        warning=explain(warnings),
+        waits=list_waits(reasons),
         primary=next((each.name for each in members if each.id == primary), ""),
+        reasons=tuple(map(report, reasons)),
+        warnings=tuple(map(report, warnings)),
+        left_out=tuple(map(report, driver.left_out)),
+        age_seconds=driver.age_seconds,
     )
 
 
-def list_waits(driver: ReplicaDriver) -> tuple[StoreWait, ...]:
-    """Return what keeps a replica from committing."""
-    if not (reason := driver.explain_unavailability()):
-        return ()
-    if driver.storage_error or driver.core.is_suspended:
-        return (StoreWait("disk", reason),)
-    return (StoreWait("majority" if driver.is_blocked else "sync", reason),)
+def list_waits(reasons: Sequence[Condition]) -> tuple[StoreWait, ...]:
+    """Return what requests wait for, given the reasons why a replica cannot commit."""
+    return tuple(
+        StoreWait(_WAIT_KINDS.get(cause.code, "majority"), explain(reasons), None, cause.code.value)
+        for cause in reasons[:1]
+    )
+
+
+def hide_others(members: Sequence[StoreMember], me: str) -> tuple[StoreMember, ...]:
+    """Return the members without the state and the lag that the one with ID `me` cannot know."""
+    return tuple(replace(x, state=x.state if x.id == me else "unknown", lag=None) for x in members)
 
 
 def _list_members(
@@ -200,7 +283,7 @@ def _list_members(
     machines = {each.member: each.machine for each in core.peers.values()}
     machines[core.state.member] = core.settings.machine
     present = _find_present(core) - find_slow_disks(core, expected_index)
-    lags = _measure_lags(core, expected_index) if expected_index else {}
+    lags = _measure_lags(core, expected_index) if expected_index and core.peers else {}
     voters = {} if configuration is None else dict(configuration.voters)
     removed = () if configuration is None else configuration.removed
     is_durable = configuration is not None and configuration.is_durable
@@ -211,6 +294,8 @@ def _list_members(
         state: Presence = (
             "present" if member in present else "lagging" if member in running else "absent"
         )
+        if state == "absent" and not driver.can_see(name):
+            state = "unknown"
         release, levels = versions.get(member, ("", None))
         bounds = levels and (levels.low, levels.high)
         return StoreMember(

@@ -7,7 +7,7 @@ member has revealed to this reader. They never name another object, a lock or a 
 from collections.abc import Callable, Mapping
 from itertools import accumulate
 from operator import attrgetter
-from typing import Final, TypeAlias
+from typing import Final, TypeAlias, get_args
 
 from unisono._daemon.metrics import SUM, Family, Kind, Measured, Sample, measure, number
 from unisono.engine.metrics import (
@@ -22,7 +22,7 @@ from unisono.engine.metrics import (
 )
 from unisono.replication.latency import BUCKET_SECONDS, Latency
 from unisono.replication.status import StoreWait
-from unisono.store.server.admin.overview import Overview
+from unisono.store.server.admin.overview import Overview, Verdict
 
 _Reader: TypeAlias = Callable[[Overview], float | Mapping[str, float] | None]
 """Returns a metric's value, its values by label, or None if it does not apply."""
@@ -50,8 +50,18 @@ def _flag_waits(*waits: StoreWait) -> dict[str, float]:
 
 
 def _voters_present(store: Overview) -> dict[str, float]:
-    missing = {each.name for each in store.missing_voters}
-    return {name: name not in missing for name in store.voters}
+    voters = (each for each in store.members if each.role == "voter" and each.state != "unknown")
+    return {each.name: each.state == "present" for each in voters}
+
+
+def _primary(store: Overview) -> dict[str, float]:
+    if any(each.state == "unknown" for each in store.members):
+        return {}
+    return {each.name: each.name == store.primary for each in store.members}
+
+
+def _flag_verdict(verdict: Verdict) -> dict[str, float]:
+    return {each: each == verdict for each in get_args(Verdict) if each != "unknown"}
 
 
 def _client_events(store: Overview) -> dict[str, float]:
@@ -82,18 +92,28 @@ _READY: Final = _gauge(
 _WAITING: Final = _gauge(
     "waiting", f"1 during a wait of this kind: {', '.join(WAIT_KINDS)}.", "kind"
 )
+_VERDICT: Final = _gauge(
+    "verdict", "1 for the verdict that `unisono status` shows, 0 for the others.", "verdict"
+)
+_FAULT: Final = _gauge("fault", "1 for the code of each fault behind that verdict.", "code")
 _READERS: Final[dict[Family, _Reader]] = {
     STORE_UP: lambda _: 1,
     _READY: lambda store: store.is_ready,
+    _VERDICT: lambda store: _flag_verdict(store.verdict),
+    _FAULT: lambda store: {each.code: 1 for each in store.find_faults()},
+    _gauge("age_seconds", "Least age of the figures about jobs, locks and objects; 0 if in sync."):
+        lambda store: store.age_seconds,
     _WAITING: lambda store: _flag_waits(*store.waits),
     _gauge("primary", "1 for the member that orders the writes, 0 for the others.", "member"):
-        lambda store: {each.name: each.name == store.primary for each in store.members},
+        _primary,
     _gauge("voters", "Voters, whether or not they are present."):
         lambda store: len(store.voters),
     _gauge("voters_intended", "Voters that the cluster should have."):
         lambda store: store.size,
-    _gauge("voter_present", "1 if the voter keeps up, 0 if it is absent or lagging.", "member"):
-        _voters_present,
+    _gauge(
+        "voter_present", "1 if the voter keeps up, 0 if it is absent or lags; omitted if unknown.",
+        "member",
+    ): _voters_present,
     _gauge("lag_entries", "Committed log entries that a running member has not stored.", "member"):
         lambda store: {each.name: each.lag for each in store.members if each.lag is not None},
     _gauge("members_refused", "Running members that are incompatible or of another cluster."):
@@ -163,10 +183,11 @@ def measure_store(store: Overview | None, outage: StoreWait | None = None) -> li
     """Return a member's metrics, or those of its `outage`, or else only `unisono_store_up 0`."""
     if store:
         values = {family: read(store) for family, read in _READERS.items()}
+    elif outage:
+        values = {STORE_UP: 1, _READY: 0, _VERDICT: _flag_verdict("unavailable")}
+        values |= {_FAULT: {outage.code: 1}, _WAITING: _flag_waits(outage)}
     else:
-        values = (
-            {STORE_UP: 1, _READY: 0, _WAITING: _flag_waits(outage)} if outage else {STORE_UP: 0}
-        )
+        values = {STORE_UP: 0}
     measured = []
     for family, value in values.items():
         if isinstance(value, Mapping):

@@ -57,7 +57,7 @@ def test_operator_is_told_why_a_voter_does_not_take_over(
 ) -> None:
     pair = join(setup)
     pair.on_ring(ring, size)
-    assert explanation in pair.explain("b", has_lost_data=False)
+    assert explanation in str(pair.explain("b", has_lost_data=False))
 
 
 @in_one_test(
@@ -78,4 +78,4 @@ def test_operator_is_told_why_two_voters_would_not_survive_a_failure(
     pair = Pair()
     pair.setup, pair.source_problem = setup, problem
     found = pair.find_weakness(configuration)
-    assert weakness in found if weakness else not found
+    assert weakness in str(found) if weakness else not found

@@ -14,6 +14,7 @@ from tests.replication.protocol.builders import (
     settings,
     voters,
 )
+from unisono._base.conditions import Code, Condition
 from unisono.replication.protocol.configuration import Configuration, Reconfiguration
 from unisono.replication.protocol.local_state import LocalState
 from unisono.replication.protocol.messages import DoViewChange, StartView
@@ -121,8 +122,10 @@ def test_restored_data_does_not_overwrite_a_damaged_store() -> None:
 
 
 def test_bootstrap_needs_every_member() -> None:
-    assert decide(report("a"), report("b")) == Blocked(
-        "a new cluster needs all 3 members, but has only a, b: start the others", 1
+    blocked = Blocked((Condition(Code.NEW_CLUSTER_INCOMPLETE, size=3, members=("a", "b")),), 1)
+    assert decide(report("a"), report("b")) == blocked
+    assert (
+        blocked.reason == "a new cluster needs all 3 members, but has only a, b: start the others"
     )
     view = start(report("a"), report("b"), report("c"))
     assert (voter_ids(view), view.record.configuration.cluster) == ("abc", b"new cluster")

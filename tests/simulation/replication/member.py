@@ -233,7 +233,7 @@ class Member:
             core.execute()
         while core.events:
             result = core.events.popleft()
-            self._log("in sync" if isinstance(result, Established) else result.reason)
+            self._log("in sync" if isinstance(result, Established) else str(result.reason))
 
     def _on_membership(self, event: Membership | None) -> None:
         previous, self._membership, pair = self._membership, event, self.core.pair

@@ -162,9 +162,8 @@ def format_status(status: dict[str, Any]) -> Iterator[str]:
     voters, storage, versions = ais["voters"], ais["storage"], ais["versions"]
     yield f"Serving:   {'yes' if ais['serves'] else 'no: ' + ais['reason']}"
     yield f"Clients:   {ais['programs']}"
-    yield f"Voters:    {', '.join(voters['present']) or 'none'}" + (
-        f" (missing: {', '.join(voters['missing'])})" if voters["missing"] else ""
-    )
+    others = (f" ({x}: {', '.join(voters[x])})" for x in ("missing", "unknown") if voters.get(x))
+    yield f"Voters:    {', '.join(voters['present']) or 'none'}{''.join(others)}"
     if failover := voters.get("failover"):
         yield f"Failover:  {failover}"
     yield f"Storage:   {storage['directory'] or 'memory only'}"

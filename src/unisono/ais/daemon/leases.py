@@ -10,6 +10,7 @@ from contextlib import suppress
 from math import ceil, inf
 from typing import Final
 
+from unisono._base.conditions import Code, Condition
 from unisono._base.errors import UnisonoError
 from unisono._base.holds import (
     CLOCK_RATE_RATIO_MAX,
@@ -141,13 +142,13 @@ class Leases:
             if overdue and self._state.may_expire(self._node):
                 self._write(OperationType.EXPIRE, encode(overdue))
 
-    def describe_delay(self) -> str:
-        """Return for how long no lock is granted because data may be lost, or an empty string."""
+    def describe_delay(self) -> Condition | None:
+        """Return for how long no lock is granted because data may be lost, if that is so."""
         lease = self._state.locks.leases.get(FORGOTTEN)
         if lease is None or (FORGOTTEN, lease) not in self._seen or self.serving_since == inf:
-            return ""
+            return None
         seconds = max(self._find_end(FORGOTTEN, lease) - asyncio.get_running_loop().time(), 0)
-        return f"no lock is granted for {seconds:.0f} s, until earlier holders must have stopped"
+        return Condition(Code.GRANTS_DELAYED, seconds=round(seconds))
 
     def _has_exited(self, connection: ConnectionId) -> bool:
         """Return True if a local holder has exited since its connection was lost."""

@@ -7,7 +7,7 @@ operator why the daemon is not serving.
 
 import asyncio
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -15,6 +15,9 @@ from socket import socket
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
+from msgspec import to_builtins
+
+from unisono._base.conditions import Code, Condition, explain
 from unisono._base.crypto import hmac_sha256
 from unisono._base.errors import ClusterError, ConfigError, CsError
 from unisono._base.ids import SECOND
@@ -54,7 +57,7 @@ from unisono.ais.wire.versions import CLIENT_LEVELS, GROUP_PROTOCOL, Unsupported
 from unisono.engine.client.aio.node import connect
 from unisono.replication.host import Host
 from unisono.replication.keys import GroupKeys
-from unisono.replication.status import describe_cluster
+from unisono.replication.status import describe_cluster, report
 
 AUDIT: Final = "AUDIT"
 """The log subsystem of audit records."""
@@ -69,9 +72,6 @@ RESTART_REQUIRED: Final = {
 """The settings that cannot be reloaded, with their names in error messages."""
 NEW_STATE_WARNING_NS: Final = 7 * 86_400 * SECOND
 """How long the status warns of a new state, unless `ais.state_id` confirms it."""
-ONE_OF_TWO: Final = (
-    "If the other node is gone for good, stop this daemon and use `unisono admin force-new-cluster`"
-)
 LogFunction = Callable[[Level, str, str], None]
 """A function that logs a message, given its level, subsystem and text."""
 
@@ -102,9 +102,9 @@ class AisService:
         self._write_log = log
         self._instance = settings.instance or None
         self._state_dir = find_state_dir(settings, path.parent)
-        self._problem = "the daemon is starting"
-        """Why the replica is not running, or an empty string."""
-        self._last_logged_problem = ""
+        self._problem: Condition | None = Condition(Code.STARTING)
+        """Why the replica is not running, if it is not."""
+        self._last_logged_problem: Condition | None = None
         self._fallbacks = 0
         self._group: AisGroup | None = None
         self._unsupported_level: UnsupportedLevel | None = None
@@ -149,7 +149,8 @@ class AisService:
                 await self._try_to_serve()
                 await asyncio.sleep(CONNECT_SECONDS)
         except UnsupportedLevel as error:
-            self._unsupported_level, self._problem = error, str(error)
+            self._unsupported_level = error
+            self._problem = Condition(Code.PROTOCOL_MISMATCH, detail=str(error))
             self._log(Level.CRIT, f"Not serving: {error}")
             await asyncio.Event().wait()  # keep running, so that the status can explain why
         finally:
@@ -167,7 +168,7 @@ class AisService:
         except ClusterError as error:
             if self.ready.done() or error.code in (CsError.ACCESS, CsError.SECURITY):
                 raise
-            problem = f"waiting for the ring daemon: {error}"
+            problem = Condition(Code.AWAITING_RING, error=str(error))
             if problem != self._last_logged_problem:
                 self._last_logged_problem = problem
                 self._log(Level.WARNING, f"Waiting for the ring daemon: {error}")
@@ -224,7 +225,7 @@ class AisService:
         )
         self._configure_admission(settings)
         try:
-            self._problem = "the daemon is loading its state"
+            self._problem = Condition(Code.LOADING)
             with supervise(self._end_log_windows()):
                 nodes = settings.nodes or None
                 await self._state.run(group, nodes, self._state_dir, self._on_started)
@@ -239,7 +240,7 @@ class AisService:
     def _on_started(self) -> None:
         assert self._state is not None
         assert self._admission is not None
-        self._problem = ""
+        self._problem = None
         self._admission.open()
         self.ready.set_result(f"node {self._state.node} is accepting clients at {self._path}")
 
@@ -304,12 +305,13 @@ class AisService:
         uptime = time.monotonic() - self._started
         return {"daemon": {"version": VERSION, "uptime_seconds": uptime}, "ais": ais}
 
-    def _list_mismatches(self) -> list[str]:
+    def _list_mismatches(self) -> list[Condition]:
         if self._unsupported_level is not None:
-            return [str(self._unsupported_level)]
+            return [Condition(Code.PROTOCOL_MISMATCH, detail=str(self._unsupported_level))]
         driver = self._state.driver if self._state else None
-        replication = driver.mismatches if driver else ()
-        return [*(self._group.mismatches if self._group else ()), *replication]
+        details = self._group.mismatches if self._group else ()
+        group = (Condition(Code.PROTOCOL_MISMATCH, detail=each) for each in details)
+        return [*group, *(driver.left_out if driver else ())]
 
     def work(self) -> int:
         """Return the number of requests received so far."""
@@ -457,17 +459,17 @@ class AisService:
 
 def describe_health(
     shared: SharedState | None,
-    problem: str,
+    problem: Condition | None,
     state_dir: Path | None,
     levels: Levels,
-    mismatches: list[str],
+    mismatches: list[Condition],
     releases: dict[int, str],
 ) -> dict[str, Any]:
     """Return the keys that docs/reference/status.md lists from `ais.reason` onwards.
 
     Args:
         shared: The replica, if it has been created.
-        problem: Why the replica is not running, or an empty string.
+        problem: Why the replica is not running, if it is not.
         state_dir: The state directory, or None if the state is kept in memory.
         levels: The format levels that this daemon supports.
         mismatches: A description of each incompatible daemon in the group.
@@ -476,21 +478,23 @@ def describe_health(
     driver = shared.driver if shared and not problem else None
     cluster = describe_cluster(driver) if driver else None
     voters = [each for each in cluster.members if each.role == "voter"] if cluster else []
-    reason = problem or (shared.unavailable_reason if shared else "")
+    reasons = [problem] if problem else [*shared.list_reasons()] if shared else []
     announcements = shared.state.daemons.announcements if shared and driver else {}
     origin = shared.state.origin if shared and driver else Origin()
     show = shared.driver.names.show if shared and shared.driver else str
-    if reason.startswith("no majority") and len(voters) == 2:
-        reason = f"{reason}. {ONE_OF_TWO}"
+    if reasons and reasons[0].code is Code.NO_MAJORITY and len(voters) == 2:
+        reasons.append(Condition(Code.ONE_OF_TWO))
+    reasons = [*dict.fromkeys(reasons + mismatches)] if reasons else []
     health: dict[str, Any] = {
-        "reason": "; ".join(dict.fromkeys((reason, *mismatches))) if reason else "",
+        "reason": explain(reasons),
         "state_id": cluster.cluster if cluster else "",
         "origin": _describe_origin(origin),
         "voters": {
             "expected": cluster.size if cluster else 0,
             "failover": cluster.failover if cluster else "",
             "present": [each.name for each in voters if each.state == "present"],
-            "missing": [each.name for each in voters if each.state != "present"],
+            "missing": [each.name for each in cluster.missing_voters] if cluster else [],
+            "unknown": [each.name for each in voters if each.state == "unknown"],
         },
         "storage": {
             "is_durable": state_dir is not None,
@@ -504,18 +508,19 @@ def describe_health(
             "supported_levels": [*levels],
             "nodes": {show(f"node{node}"): [*each.levels] for node, each in announcements.items()},
             "releases": {show(f"node{node}"): release for node, release in releases.items()},
-            "mismatches": mismatches,
+            "mismatches": [*map(str, mismatches)],
         },
     }
-    warnings = [*mismatches, *_list_warnings(health)]
-    if cluster and cluster.warning:
-        warnings.append(cluster.warning)
+    warnings = [*map(report, (*mismatches, *_list_warnings(health)))]
+    warnings += cluster.warnings if cluster else ()
     if shared and driver and (delay := shared.leases.describe_delay()):
-        warnings.append(delay)
+        warnings.append(report(delay))
     if shared and origin.time and shared.required_state_id != health["state_id"]:
         if shared.state.context.timestamp - origin.time < NEW_STATE_WARNING_NS:
-            warnings.append(_warn_of_new_state(origin))
-    return health | {"warnings": warnings}
+            code = Code.STATE_RESTORED if origin.is_restored else Code.STATE_CREATED
+            warnings.append(report(Condition(code, origin=_describe_origin(origin))))
+    conditions = {"reasons": [*map(report, reasons)], "warnings": warnings}
+    return health | {"warnings": [*map(str, warnings)], "conditions": to_builtins(conditions)}
 
 
 def _describe_origin(origin: Origin) -> str:
@@ -525,23 +530,10 @@ def _describe_origin(origin: Origin) -> str:
     return f"{how} at {datetime.fromtimestamp(origin.time // SECOND, UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
-def _warn_of_new_state(origin: Origin) -> str:
-    consequence = (
-        "recent writes may be lost"
-        if origin.is_restored
-        else "unless that was the first start, all earlier objects are lost"
-    )
-    return f"the state was {_describe_origin(origin)}: {consequence}; set ais.state_id to confirm"
-
-
-def _list_warnings(health: dict[str, Any]) -> list[str]:
-    voters, storage = health["voters"], health["storage"]
-    candidates = (
-        (storage["error"], f"the state cannot be written: {storage['error']}"),
-        (
-            not storage["is_durable"],
-            "the state is kept in memory only, and is lost when the last daemon stops",
-        ),
-        (voters["missing"], f"voters are missing: {', '.join(voters['missing'])}"),
-    )
-    return [text for applies, text in candidates if applies]
+def _list_warnings(health: dict[str, Any]) -> Iterator[Condition]:
+    if error := health["storage"]["error"]:
+        yield Condition(Code.STATE_UNWRITABLE, error=error)
+    if not health["storage"]["is_durable"]:
+        yield Condition(Code.STATE_IN_MEMORY)
+    if missing := health["voters"]["missing"]:
+        yield Condition(Code.VOTERS_MISSING, missing=tuple(missing))

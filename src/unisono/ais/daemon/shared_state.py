@@ -14,6 +14,7 @@ from math import inf
 from pathlib import Path
 from typing import Final
 
+from unisono._base.conditions import Code, Condition, explain
 from unisono._base.errors import CommitUnknown, CsError, UnisonoError
 from unisono._base.holds import FAILURE_DETECTION_SECONDS, default_lease
 from unisono._base.inline_calls import run_inline
@@ -24,18 +25,9 @@ from unisono.ais.daemon.clocks import Clocks, DeadlineTimer
 from unisono.ais.daemon.divergence import DivergenceDetector
 from unisono.ais.daemon.leases import RECALL_SECONDS, Leases
 from unisono.ais.daemon.reasons import (
-    DIVERGED,
-    FEWER_NODES,
-    FIRST_START,
     LOST,
     NEW_STATE,
-    NO_QUORUM,
-    NO_STATE,
-    NO_STORAGE,
-    RING_LOST,
-    STALLED,
-    TOO_FEW_DAEMONS,
-    WRONG_STATE,
+    describe_refusal,
 )
 from unisono.ais.daemon.sealed_group import AisGroup
 from unisono.ais.daemon.storage import describe_daemons
@@ -88,6 +80,9 @@ from unisono.replication.store import open_store
 
 CHECKS_PER_TIMEOUT: Final = 4
 """The number of times that `RingProbe` checks for progress within the stall timeout."""
+_OWN_OUTAGES: Final = Code.NO_QUORUM, Code.RING_LOST, Code.WRITES_STALLED, Code.WRONG_STATE
+"""Those of which the replica knows less than this daemon."""
+_NEW_CLUSTER: Final = Code.NEW_CLUSTER_INCOMPLETE, Code.NEW_CLUSTER_MIXED, Code.NEW_CLUSTER_SILENT
 
 
 class SharedState:
@@ -177,7 +172,7 @@ class SharedState:
         self._must_compact = False
         self._timer = DeadlineTimer(self._clocks.now, self._request_tick)
         self._renewal_timer: asyncio.TimerHandle | None = None
-        self._unavailable_reason = NO_STATE
+        self._outage = Code.NO_STATE
         self._is_started = False
         self._is_committing = False
         """Whether a batch is in flight. The next one collects everything that arrives meanwhile."""
@@ -192,26 +187,24 @@ class SharedState:
         """The position of the last applied log entry, or None if the replica is not running."""
         return None if self.driver is None else self.driver.position
 
-    @property
-    def unavailable_reason(self) -> str:
-        """Why requests cannot be served, or an empty string."""
+    def list_reasons(self) -> tuple[Condition, ...]:
+        """Return why requests cannot be served, cause first, or nothing if they can."""
         if self.has_quorum:
-            return ""
-        if self.driver and (reason := self.driver.explain_lost_peer()):
-            is_inquorate = self._unavailable_reason == NO_QUORUM
-            return f"this node has no quorum; {reason}" if is_inquorate else reason
-        own_reasons = NO_QUORUM, RING_LOST, STALLED, WRONG_STATE
-        if self.driver is None or self._unavailable_reason in own_reasons:
-            return self._unavailable_reason.decode().partition(";")[0]
-        return self._add_hint(self.driver.explain_unavailability()) or "the daemon is joining"
+            return ()
+        driver, own = self.driver, Condition(self._outage)
+        if driver and (reason := driver.explain_lost_peer()):
+            return (own, reason) if own.code is Code.NO_QUORUM else (reason,)
+        if driver is None or own.code in _OWN_OUTAGES:
+            return (own,)
+        return (*driver.list_reasons(), *self._list_hints()) or (Condition(Code.JOINING),)
 
-    def _add_hint(self, reason: str) -> str:
-        """Add what the operator can do while a new cluster is waiting for all of its daemons."""
-        if not self.driver or not self.driver.is_blocked or self._group.mismatches:
-            return reason
+    def _list_hints(self) -> list[Condition]:
+        """Return what the operator can do while a new cluster is waiting for all of its daemons."""
+        if not (self.driver and (blocked := self.driver.core.blocked)) or self._group.mismatches:
+            return []
         if not self.driver.has_history:
-            return f"{reason}. {FIRST_START}"
-        return f"{reason}. {FEWER_NODES}" if reason.startswith("a new cluster") else reason
+            return [Condition(Code.FIRST_START)]
+        return [Condition(Code.FEWER_NODES)] if blocked.conditions[0].code in _NEW_CLUSTER else []
 
     # -- Clients -----------------------------------------------------------------------------------
 
@@ -243,9 +236,9 @@ class SharedState:
     def request(self, connection: ConnectionId, sequence: int, body: bytes) -> None:
         """Submit a client's request. The response is passed to `deliver`."""
         if not self.has_quorum:
-            reason = self._unavailable_reason
+            reason = describe_refusal(self._outage)
             if self.driver and self.driver.explain_lost_peer():
-                reason = f"{self.unavailable_reason}; the request was not executed".encode()
+                reason = f"{explain(self.list_reasons())}; the request was not executed".encode()
             self._deliver(Reply(connection, sequence, Response(CsError.TRY_AGAIN, reason)))
         elif refusal := self.state.check_bounds(body):
             self._deliver(Reply(connection, sequence, refusal))
@@ -290,7 +283,7 @@ class SharedState:
         self._must_send_joined = True
         self._send_soon()
         self.required_state_id = state_id
-        if self.has_quorum or (self._is_in_sync and self._unavailable_reason == WRONG_STATE):
+        if self.has_quorum or (self._is_in_sync and self._outage == Code.WRONG_STATE):
             self._resume_service()
 
     def _check_settings(self) -> None:
@@ -417,8 +410,8 @@ class SharedState:
             self._notify_clients(Closed(0, LOST))
         for answer in self.leases.confirm():
             self._deliver(answer)
-        if not self.has_quorum and self._unavailable_reason == STALLED:
-            self._unavailable_reason = NO_STATE
+        if not self.has_quorum and self._outage == Code.WRITES_STALLED:
+            self._outage = Code.NO_STATE
             self._on_status()
         while self._ticks:  # they were applied while the replica was out of sync
             self.requests.requeue(self._ticks.popitem()[1])
@@ -583,8 +576,8 @@ class SharedState:
     def _recover_from_divergence(self) -> None:
         """Request a state transfer and disconnect the clients, which may have read bad data."""
         assert self.driver is not None
-        self._suspend_service(DIVERGED)
-        self._notify_clients(Closed(0, DIVERGED))
+        self._suspend_service(Code.DIVERGED)
+        self._notify_clients(Closed(0, describe_refusal(Code.DIVERGED)))
         self.driver.discard_state()
 
     # -- Membership --------------------------------------------------------------------------------
@@ -593,14 +586,17 @@ class SharedState:
         self._on_group_event(event)
         match event:
             case View(quorate=False):
-                self._suspend_service(NO_QUORUM)
+                self._suspend_service(Code.NO_QUORUM)
                 if self.driver and self.driver.explain_lost_peer():
-                    self._log(Level.NOTICE, f"Waiting for other daemons: {self.unavailable_reason}")
+                    self._log(
+                        Level.NOTICE, f"Waiting for other daemons: {explain(self.list_reasons())}"
+                    )
             case Gap():
-                self._suspend_service(RING_LOST)
+                self._suspend_service(Code.RING_LOST)
             case Waiting(nodes=missing, reason=reason):
-                self._suspend_service(TOO_FEW_DAEMONS if missing else NO_STATE)
-                self._log(Level.NOTICE, f"Waiting for other daemons: {self._add_hint(reason)}")
+                self._suspend_service(Code.TOO_FEW_DAEMONS if missing else Code.NO_STATE)
+                text = explain([reason, *self._list_hints()])
+                self._log(Level.NOTICE, f"Waiting for other daemons: {text}")
             case Synced(copied_to=copied_to) if copied_to:
                 self._log(Level.INFO, f"Transferred the state to {len(copied_to)} daemons")
 
@@ -610,7 +606,7 @@ class SharedState:
             self._on_status()
         else:
             self._is_in_sync = False
-            self._suspend_service(RING_LOST)
+            self._suspend_service(Code.RING_LOST)
 
     def _request_tick(self) -> None:
         self._must_tick = True
@@ -619,16 +615,16 @@ class SharedState:
     def _on_stall(self) -> None:
         """Disconnect the clients, because the cluster has probably released what they hold."""
         if self.has_quorum:
-            self._suspend_service(STALLED)
-            self._notify_clients(Closed(0, STALLED.partition(b";")[0]))
+            self._suspend_service(Code.WRITES_STALLED)
+            self._notify_clients(Closed(0, str(Condition(Code.WRITES_STALLED)).encode()))
 
     def _on_status(self) -> None:
         self._is_in_sync = self.driver is not None and self.driver.is_synced
         if self._is_in_sync:
-            self._unavailable_reason = NO_STATE
+            self._outage = Code.NO_STATE
             self._on_synced()
         elif self.driver is not None and self.driver.storage_error is not None:
-            self._suspend_service(NO_STORAGE)
+            self._suspend_service(Code.DISK_FAILED)
 
     def _on_synced(self) -> None:
         self._clocks.resume(self.state.context)
@@ -660,7 +656,7 @@ class SharedState:
         """Serve clients, unless the state is not the required one."""
         state_id = self.state.context.state_id.hex()
         if self.required_state_id not in ("", state_id):
-            self._suspend_service(WRONG_STATE)
+            self._suspend_service(Code.WRONG_STATE)
             text = f"The state's ID is {state_id}, but ais.state_id is {self.required_state_id}"
             self._log(Level.CRIT, f"{text}: restore the data, or set ais.state_id to the new ID")
         elif not self.has_quorum:
@@ -670,9 +666,9 @@ class SharedState:
             self._log(Level.NOTICE, f"Serving client requests; nodes: {self._nodes}")
             self._notify_clients(QuorumChanged(True))
 
-    def _suspend_service(self, reason: bytes) -> None:
+    def _suspend_service(self, code: Code) -> None:
         """Stop serving and notify the clients."""
-        self._unavailable_reason = reason
+        self._outage, reason = code, describe_refusal(code)
         self._clocks.pause()
         self.leases.serving_since = inf
         if self.has_quorum:

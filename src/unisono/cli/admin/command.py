@@ -39,7 +39,7 @@ from unisono.cli.doctor.store_rules import format_wait
 from unisono.cli.main import list_commands
 from unisono.cli.pipes import is_pipe, open_input, write_output
 from unisono.replication.admin import NO_OBJECTS
-from unisono.replication.status import StoreStatus
+from unisono.replication.status import StoreCondition, StoreStatus
 from unisono.replication.storage import maintenance
 from unisono.replication.storage.backup_file import (
     NamedLog,
@@ -295,6 +295,7 @@ def _status(options: Namespace) -> _Outcome:
         if not (outage := options.client and find_outage(options.client, error)):
             raise
         summary = {"is_live": True, "is_available": False, "reason": outage.text}
+        summary["reasons"] = [asdict(StoreCondition(outage.code, outage.text))]
         return _Outcome(summary, [f"state  blocked: {outage.text}"], EXIT_UNHEALTHY)
     status, is_live = live or offline.describe_log(_read_log(options.path)), bool(live)
     if options.verb == "members":
@@ -613,6 +614,7 @@ def progress_bar(label: str) -> Iterator[Callable[[int, int], None] | None]:
 def format_status(status: StoreStatus, *, is_live: bool) -> list[str]:
     """Return the lines that describe a cluster and its members."""
     condition = "blocked" if is_live else "offline"
+    waits = [x for x in status.waits if status.is_available or x.kind == "lock-delay"]
     rows = [
         ("cluster", status.cluster or "not created yet"),
         ("state", "available" if status.is_available else f"{condition}: {status.reason}"),
@@ -623,7 +625,7 @@ def format_status(status: StoreStatus, *, is_live: bool) -> list[str]:
         ("voters", f"{len(status.voters)} (intended: {status.size})"),
         ("format level", _format_level(status)),
         *((each.state, each.name) for each in status.missing_voters),
-        *(("waiting", format_wait(each)) for each in status.waits if each.text != status.reason),
+        *(("waiting", format_wait(each)) for each in waits),
         *(("refused", each) for each in status.mismatches),
     ]
     if status.failover:

@@ -418,4 +418,5 @@ def _format_json(
         for name, report in reports.items()
     }
     result = {"ok": is_ok, "daemons": daemons, "last_minutes": saved}
-    return json.dumps(result | ({"store": to_builtins(store)} if store else {}), indent=2)
+    figures = {"store": {"verdict": store.verdict, **to_builtins(store)}} if store else {}
+    return json.dumps(result | figures, indent=2)

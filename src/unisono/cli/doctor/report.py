@@ -61,6 +61,7 @@ class Cause(StrEnum):
     QUORUM_CONFIG = "quorum_config"
     UNSAFE_FENCING = "unsafe_fencing"
     UNSAFE_UNIT = "unsafe_unit"
+    DAEMON_LOST = "daemon_lost"
     VOTER_ABSENT = "voter_absent"
     VOTER_LAGGING = "voter_lagging"
     SHARED_MACHINE = "shared_machine"
@@ -102,6 +103,8 @@ class Finding(NamedTuple):
     """The Unix time at which the fault began, if that is known."""
     end: float | None = None
     """The Unix time at which the fault ended, or None if it persists."""
+    code: str = ""
+    """The code of the condition that a member or daemon has reported, if the finding has one."""
 
 
 class Report(NamedTuple):

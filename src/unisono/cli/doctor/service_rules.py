@@ -1,12 +1,22 @@
 """Rules that explain why unisono-aisd or unisono-fenced cannot serve, based on its status."""
 
 from collections.abc import Iterator
-from shlex import quote
 from typing import Any, Final
 
+from msgspec import convert
+
+from unisono._base.conditions import Code
+from unisono._base.text import format_command
 from unisono.cli.doctor.report import Commands, Finding, Report, report_running
 from unisono.cli.doctor.store_rules import check_split
+from unisono.replication.status import StoreCondition, read_texts
 
+_WITHOUT_DATA: Final = frozenset(
+    {Code.PEER_WITHOUT_DATA, Code.DATA_MISSING, Code.SOME_DATA_MISSING, Code.MEMORY_LOST}
+)
+_RING_FAULTS: Final = frozenset(
+    {Code.AWAITING_RING, Code.RING_LOST, Code.DAEMON_LOST, Code.WRITES_STALLED, Code.NO_QUORUM}
+)
 _RECOVER_HOSTS: Final = (
     "Start unisono-fenced on those hosts, or power them off and run `unisono fence confirm HOST`"
 )
@@ -30,25 +40,32 @@ _NO_SOURCE: Final = (
 def examine_ais(status: dict[str, Any], commands: Commands) -> Report:
     """Return the condition of unisono-aisd."""
     ais = status["ais"]
-    problems = list(_check_ais_cluster(ais, commands))
+    if "conditions" in ais:
+        conditions = convert(ais["conditions"], dict[str, tuple[StoreCondition, ...]])
+        reasons, warnings = conditions["reasons"], conditions["warnings"]
+    else:
+        reasons, warnings = read_texts(ais.get("reason", "")), read_texts(*ais["warnings"])
+    problems = [*check_split("AIS", warnings), *_check_ais_cluster(ais, commands)]
     if ais["serves"]:
         return report_running([], problems, [] if problems else ais["warnings"])
     text = f"unisono-aisd cannot serve requests: {ais['reason']}"
-    return report_running([Finding(text, _ais_remedy(ais["reason"], commands))], problems)
+    remedy = _ais_remedy({each.code for each in reasons}, commands)
+    code = reasons[0].code if reasons else Code.OTHER
+    return report_running([Finding(text, remedy, code=code)], problems)
 
 
-def _ais_remedy(reason: str, commands: Commands) -> str:
-    if "to be fenced" in reason:
+def _ais_remedy(codes: set[str], commands: Commands) -> str:
+    if Code.AWAITING_FENCING in codes:
         pair = Commands("`unisono admin pair`", "unisono-pair", commands.instance)
         return (
             "Bring the other node back, or fence it; if it has been fenced, check "
             f"{pair.log}, or run `unisono fence confirm HOST`"
         )
-    if "without its data" in reason or "without their own intact data" in reason:
+    if codes & _WITHOUT_DATA:
         return "Bring back the missing state directory, or force a new cluster if it is lost"
-    if "ring daemon" in reason or "no quorum" in reason:
+    if codes & _RING_FAULTS:
         return "Fix the ring first: run `unisono doctor` on each node"
-    if "ais.state_id" in reason:
+    if Code.WRONG_STATE in codes:
         return (
             "Bring back the state directories or restore a backup; to accept the current state, "
             "set ais.state_id to the ID that `unisono ais status` shows"
@@ -60,7 +77,6 @@ def _ais_remedy(reason: str, commands: Commands) -> str:
 
 
 def _check_ais_cluster(ais: dict[str, Any], commands: Commands) -> Iterator[Finding]:
-    yield from check_split("AIS", ais["warnings"])
     if error := ais["storage"]["error"]:
         yield Finding(
             f"The AIS state cannot be written: {error}",
@@ -112,7 +128,7 @@ def examine_fencing(status: dict[str, Any], commands: Commands) -> Report:
     problems += (Finding(text, _REPAIR_SOURCE) for text in warnings)
     notes = [] if warnings or any(cluster.get("sources", {}).values()) else [_NO_SOURCE]
     hook, install = cluster["hook"], "unisono fence hook install"
-    install += f" --instance {commands.instance}" if commands.instance else ""
+    install += f" {format_command('--instance', commands.instance)}" if commands.instance else ""
     if (count := cluster.get("hosts_unguarded")) and not cluster["confirmation_seconds"]:
         text = (
             f"{count} host(s) have no active libvirt hook: if one dies, no VM can be fenced until "
@@ -134,9 +150,10 @@ def _describe_refusals(reasons: dict[str, str]) -> Iterator[Finding]:
 
 
 def _describe_migration(name: str) -> Finding:
+    confirm = format_command("unisono fence confirm --vm", name)
     return Finding(
         f"{name} cannot be fenced: it has migrated, and no host has reported it running since",
-        f"Migrate it back, or run `unisono fence confirm --vm {quote(name)}` if it is off",
+        f"Migrate it back, or run `{confirm}` if it is off",
     )
 
 

@@ -1,16 +1,16 @@
 """The problems that a member's status reveals. `status` and `view` show them too."""
 
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
+from unisono._base.conditions import Code
 from unisono._base.limits import MIB
 from unisono.cli.doctor.report import Cause, Finding
 from unisono.cli.health import format_duration
-from unisono.replication.protocol.pair import BOTH_WROTE
-from unisono.replication.status import StoreWait
+from unisono.replication.status import StoreCondition, StoreWait
 from unisono.store.limits import EXPIRY_WARNING_SECONDS, PRODUCER_PERCENT_MAX
-from unisono.store.server.admin.overview import STALL_SECONDS, Overview
+from unisono.store.server.admin.overview import Overview
 
 BUDGET_SHARE_MAX: Final = 0.8
 """Lower than the share from which producers are refused, so that the warning comes first."""
@@ -22,6 +22,14 @@ SAMPLES_MIN: Final = 3
 _CHECK_DISK: Final = "Check the disk of its data directory with `df` and `iostat -x 1`"
 _CHECK_VOTERS: Final = "Check the voters' disks, CPU load and network"
 _DELETE: Final = "Find the largest objects with `unisono admin objects` and delete data"
+_REPAIR_SPLIT: Final = (
+    "Find and repair the source of that report. The other node's replica has stopped with writes "
+    "that this one lacks: back its directory up before you clear it"
+)
+_START_VOTER: Final = (
+    "Start that member, or check its log and its network. If it is gone for good, use "
+    "`unisono admin replace-member`"
+)
 _WAIT_REMEDIES: Final = {
     "majority": (
         "Start the missing voters. If their data is lost, see `unisono admin force-new-cluster -h`",
@@ -32,6 +40,20 @@ _WAIT_REMEDIES: Final = {
         "Wait or, if all former lock holders have stopped, run `unisono admin end-lock-delay`",
         Cause.WAITING,
     ),
+}
+_REMEDIES: Final[dict[str, tuple[str, Cause]]] = {
+    Code.DAEMON_LOST: (
+        "Start the ring's daemon on its host; the member then reconnects by itself",
+        Cause.DAEMON_LOST,
+    ),
+    Code.BOTH_WROTE: (_REPAIR_SPLIT, Cause.UNSAFE_FENCING),
+    Code.VOTER_ABSENT: (_START_VOTER, Cause.VOTER_ABSENT),
+    Code.VOTER_LAGGING: (
+        "Unless it has just started, check its disk, its CPU load and its log",
+        Cause.VOTER_LAGGING,
+    ),
+    Code.TOO_FEW_VOTERS: ("Start the remaining members", Cause.VOTER_ABSENT),
+    Code.DISK_STALLED: (_CHECK_DISK, Cause.SLOW_DISK),
 }
 
 
@@ -71,23 +93,22 @@ def _format_size(size: int) -> str:
 
 def list_resources(store: Overview) -> Iterator[Resource]:
     """Yield the resources whose limits are known."""
-    label, remedy = "quota", f"{_DELETE}, or raise the quota with `unisono admin quota --set MIB`"
-    if (limit := store.budget_bytes) < store.quota_bytes:
-        label, remedy = "budget", f"{_DELETE}, or enlarge the members' volumes or memory limits"
-    if 100 * store.used_bytes >= PRODUCER_PERCENT_MAX * limit:
-        remedy += ". Until then, queues refuse new jobs"
-    sizes = store.used_bytes, BUDGET_SHARE_MAX * limit, limit
-    yield Resource(label, f"The store's {label}", *sizes, remedy, Cause.QUOTA)
-    if limit := store.disk_total_bytes:
-        # A tenth of a large, shared volume can be far more than the store needs.
-        warning = max(HOST_SHARE_MAX * limit, limit - max(store.quota_bytes, GIB))
-        sizes = limit - store.disk_free_bytes, warning, limit
-        remedy = "Enlarge it, or free space outside the data directory"
-        yield Resource("volume", f"The volume of {store.name}", *sizes, remedy, Cause.STORAGE)
-    if limit := store.memory_limit_bytes:
-        sizes = store.memory_bytes, HOST_SHARE_MAX * limit, limit
-        subject, remedy = f"The memory of {store.name}", f"{_DELETE}, or raise the memory limit"
-        yield Resource("memory", subject, *sizes, remedy, Cause.RESOURCE_LIMIT)
+    for label, (used, limit) in store.usage.items():
+        subject, warning = f"The {label} of {store.name}", HOST_SHARE_MAX * limit
+        if label == "volume":
+            # A tenth of a large, shared volume can be far more than the store needs.
+            warning = max(warning, limit - max(store.quota_bytes, GIB))
+            remedy, cause = "Enlarge it, or free space outside the data directory", Cause.STORAGE
+        elif label == "memory":
+            remedy, cause = f"{_DELETE}, or raise the memory limit", Cause.RESOURCE_LIMIT
+        else:
+            subject, warning, cause = f"The store's {label}", BUDGET_SHARE_MAX * limit, Cause.QUOTA
+            remedy = f"{_DELETE}, or raise the quota with `unisono admin quota --set MIB`"
+            if label == "budget":
+                remedy = f"{_DELETE}, or enlarge the members' volumes or memory limits"
+            if 100 * used >= PRODUCER_PERCENT_MAX * limit:
+                remedy += ". Until then, queues refuse new jobs"
+        yield Resource(label, subject, used, warning, limit, remedy, cause)
 
 
 def format_wait(wait: StoreWait) -> str:
@@ -97,34 +118,40 @@ def format_wait(wait: StoreWait) -> str:
 
 def describe_wait(wait: StoreWait, member: str = "that member") -> Finding:
     """Return the finding for something that a member is waiting for."""
+    if wait.code == Code.DAEMON_LOST:
+        return _describe(StoreCondition(wait.code, wait.text))
     default = f"If this lasts, check the log of {member}", Cause.WAITING
-    return Finding(f"Waiting: {format_wait(wait)}", *_WAIT_REMEDIES.get(wait.kind, default))
+    remedy, cause = _WAIT_REMEDIES.get(wait.kind, default)
+    return Finding(f"Waiting: {format_wait(wait)}", remedy, cause, code=wait.code)
+
+
+def _describe(fault: StoreCondition, text: str = "") -> Finding:
+    default = "Run `unisono doctor` for each voter", Cause.WAITING
+    if fault.code == Code.VOTER_LAGGING and (lag := fault.fields["lag"]):
+        text = f"The voter {fault.fields['member']} is lagging by {lag:,} log entries"
+    text = text or fault.text[:1].upper() + fault.text[1:]
+    return Finding(text, *_REMEDIES.get(fault.code, default), code=fault.code)
 
 
 def find_faults(store: Overview) -> Iterator[Finding]:
-    """Yield what makes calls fail or wait, or has cost the cluster a voter. Causes come first."""
-    yield from check_split("the store", [store.warning])
-    yield from _check_voters(store)
-    if (seconds := store.disk_latency.pending_seconds) >= STALL_SECONDS:
-        text = f"A disk write on {store.name} has been pending for {seconds:.0f} s"
-        yield Finding(text, _CHECK_DISK, Cause.SLOW_DISK)
-    yield from (describe_wait(each, store.name) for each in store.waits)
-    if not (store.is_ready or any(each.text == store.reason for each in store.waits)):
-        pending = f"a write has been pending for {store.commit_latency.pending_seconds:.0f} s"
-        text = f"{store.name} cannot commit: {store.reason or pending}"
-        yield Finding(text, "Run `unisono doctor` for each voter", Cause.WAITING)
-    yield from (each.describe() for each in list_resources(store) if each.used >= each.limit)
+    """Yield the faults behind a member's verdict, each with its remedy."""
+    resources = {each.label: each for each in list_resources(store)}
+    for fault in store.find_faults():
+        if isinstance(fault, StoreWait):
+            yield describe_wait(fault, store.name)
+        elif fault.code == Code.EXHAUSTED:
+            yield resources[fault.fields["resource"]].describe()._replace(code=fault.code)
+        elif fault.code == Code.BOTH_WROTE:
+            yield from check_split("the store", [fault])
+        else:  # a text that begins with a member's name keeps its case
+            yield _describe(fault, fault.text if fault.code == Code.COMMIT_STALLED else "")
 
 
-def check_split(service: str, warnings: Collection[str]) -> Iterator[Finding]:
+def check_split(service: str, warnings: Iterable[StoreCondition]) -> Iterator[Finding]:
     """Yield a finding if a replica warns that both of two voters have taken over."""
-    if BOTH_WROTE in warnings:
-        yield Finding(
-            f"In {service}, {BOTH_WROTE}",
-            "Find and repair the source of that report. The other node's replica has stopped with "
-            "writes that this one lacks: back its directory up before you clear it",
-            Cause.UNSAFE_FENCING,
-        )
+    for each in warnings:
+        if each.code == Code.BOTH_WROTE:
+            yield _describe(each, f"In {service}, {each.text}")
 
 
 def find_risks(store: Overview) -> Iterator[Finding]:
@@ -148,9 +175,10 @@ def find_risks(store: Overview) -> Iterator[Finding]:
             text = f"{count} of {machines.total()} voters run on {machine}"
             remedy = "Move members to other machines, or the store stops when that one fails"
             yield Finding(text, remedy, Cause.SHARED_MACHINE)
-    for reason in store.mismatches:
+    for reason in store.left_out:
         remedy = "Stop that process, or give it the cluster's release and the right data directory"
-        yield Finding(f"A running member is left out: {reason}", remedy, Cause.MEMBER_REFUSED)
+        text = f"A running member is left out: {reason}"
+        yield Finding(text, remedy, Cause.MEMBER_REFUSED, code=reason.code)
     # A connection may still use older credentials than the latest ones of its name.
     clients = {f"{x.name} on {x.host}": x.expires_in_seconds for x in store.connected_clients[::-1]}
     absent = store.credentials_expire_in_seconds.copy()
@@ -171,8 +199,7 @@ def find_risks(store: Overview) -> Iterator[Finding]:
 
 def list_notes(store: Overview) -> Iterator[str]:
     """Yield the limitations of a cluster that works as configured."""
-    if store.warning not in {"", BOTH_WROTE}:
-        yield store.warning
+    yield from (each.text for each in store.warnings if each.code != Code.BOTH_WROTE)
     if dead := store.jobs.dead:
         yield f"{dead:,} job(s) have failed for good; see `unisono data dead-letters list QUEUE`"
     if len(store.keys) > 1:
@@ -181,20 +208,3 @@ def list_notes(store: Overview) -> Iterator[str]:
         yield f"these clients still have credentials from the previous key: {', '.join(names)}"
     if count := store.clients.get("denied_requests"):
         yield f"it has denied {count} request(s) for lack of permission; its log names the clients"
-
-
-def _check_voters(store: Overview) -> Iterator[Finding]:
-    for each in store.missing_voters:
-        if each.state == "absent":
-            remedy = (
-                "Start that member, or check its log and its network. If it is gone for good, use "
-                "`unisono admin replace-member`"
-            )
-            yield Finding(f"The voter {each.name} is absent", remedy, Cause.VOTER_ABSENT)
-        elif store.is_available:  # otherwise, it may be this member that lags
-            extent = f" by {each.lag:,} log entries" if each.lag else ""
-            remedy = "Unless it has just started, check its disk, its CPU load and its log"
-            yield Finding(f"The voter {each.name} is lagging{extent}", remedy, Cause.VOTER_LAGGING)
-    if 0 < len(store.voters) < store.size:
-        text = f"The cluster has only {len(store.voters)} of {store.size} voters"
-        yield Finding(text, "Start the remaining members", Cause.VOTER_ABSENT)

@@ -2,11 +2,12 @@
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from itertools import chain
 from typing import Final
 
+from unisono._base.conditions import Code
 from unisono._os.command import printable
 from unisono._os.table import format_table
+from unisono.cli.doctor.report import Cause
 from unisono.cli.doctor.store_rules import (
     describe_wait,
     find_faults,
@@ -47,6 +48,20 @@ class StorePanel:
     tables: tuple[Table, ...] = ()
     sample: dict[str, float | None] | None = None
     """The next point of each line in the page's graphs."""
+    codes: tuple[str, ...] = ()
+    """For each problem, the code of its condition, or else the cause of its finding."""
+    age_seconds: float | None = 0.0
+    """How old the cluster's figures are at least, or None if that is unknown."""
+
+    @property
+    def age(self) -> str:
+        """The warning that goes with old figures, or an empty string if they are current."""
+        if self.age_seconds is None:
+            return "of unknown age, and may be incomplete: this member is not in sync"
+        if not self.age_seconds:
+            return ""
+        span = format_duration(self.age_seconds)
+        return f"at least {span} old: this member has not been in sync since then"
 
 
 def summarize_store(
@@ -54,23 +69,28 @@ def summarize_store(
 ) -> StorePanel:
     """Format a member's status, the `outage` that it reports instead, or the request's `error`."""
     if outage:
-        return StorePanel("unavailable", (describe_wait(outage).text,), (_NO_FIGURES,))
+        problems = (describe_wait(outage).text,)
+        return StorePanel("unavailable", problems, (_NO_FIGURES,), codes=(outage.code,))
     if store is None:
-        return StorePanel("unknown", (error,))
-    faults = [*find_faults(store)]
+        return StorePanel("unknown", (error,), codes=(Cause.UNKNOWN,))
+    findings = [*find_faults(store), *find_risks(store)]
     return StorePanel(
-        "unavailable" if not store.is_ready else "degraded" if faults else HEALTHY,
-        tuple(each.text for each in chain(faults, find_risks(store))),
+        store.verdict,
+        tuple(each.text for each in findings),
         tuple(list_notes(store)),
         f"namespace {store.namespace}, seen from {store.name}",
         tuple(_list_facts(store)),
         (_list_members(store), _list_queues(store), _list_locks(store), _list_clients(store)),
         _take_sample(store),
+        tuple(each.code or each.cause for each in findings),
+        store.age_seconds,
     )
 
 
 def _take_sample(store: Overview) -> dict[str, float | None]:
     sample: dict[str, float | None] = {"ready": store.jobs.ready, "dead": store.jobs.dead}
+    if not store.is_ready:  # a line would present the old figures as new ones
+        sample = dict.fromkeys(sample)
     for label, each in ("reads", store.read_latency), ("writes", store.write_latency):
         sample[label] = each.per_second
         sample[f"{label}_ms"] = round(1000 * each.median_seconds, 2) if each.per_second else None
@@ -78,9 +98,13 @@ def _take_sample(store: Overview) -> dict[str, float | None]:
 
 
 def _list_facts(store: Overview) -> Iterator[tuple[str, str]]:
-    present = len(store.voters) - len(store.missing_voters)
-    yield "voters", f"{present} of {max(store.size, len(store.voters))} present"
-    yield "primary", store.primary or "none"
+    states = [each.state for each in store.members if each.role == "voter"]
+    total = max(store.size, len(states))
+    if unknown := states.count("unknown"):
+        yield "voters", f"{unknown} of {total} unknown, because this member cannot see them"
+    else:
+        yield "voters", f"{states.count('present')} of {total} present"
+    yield "primary", "unknown" if store.age_seconds != 0 and unknown else store.primary or "none"
     for label, each in ("reads", store.read_latency), ("writes", store.write_latency):
         yield (
             label,
@@ -111,8 +135,16 @@ def _format_latency(latency: Latency) -> str:
 
 
 def _list_members(store: Overview) -> Table:
+    is_cut_off = any(each.code == Code.DAEMON_LOST for each in store.reasons)
+    own = {store.member: "no daemon"} if is_cut_off else {}
     rows: list[tuple[str, ...]] = [
-        (x.name, x.role, x.state, "-" if x.lag is None else f"{x.lag:,}", x.release or "-")
+        (
+            x.name,
+            x.role,
+            own.get(x.id, x.state),
+            "-" if x.lag is None else f"{x.lag:,}",
+            x.release or "-",
+        )
         for x in store.members
     ]
     return Table("members", ("member", "role", "state", "lag", "release"), rows)
@@ -156,6 +188,7 @@ def format_panel(panel: StorePanel, rows_max: int | None = None) -> Iterator[str
     labelled = [
         ("store", f"{panel.verdict} ({panel.origin})" if panel.origin else panel.verdict),
         *(("PROBLEM", each) for each in panel.problems),
+        *([("figures", panel.age)] if panel.age else []),
         *panel.facts,
         *(("note", each) for each in panel.notes),
     ]

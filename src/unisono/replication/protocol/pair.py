@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final, NamedTuple
 
+from unisono._base.conditions import Code, Condition
 from unisono.replication.protocol.configuration import Authority, Configuration, ProcessId
 from unisono.replication.protocol.log import ViewRecord
 from unisono.replication.protocol.messages import Takeover
@@ -24,10 +25,7 @@ EXITED: Final = "its replica has stopped"
 UNRESPONSIVE: Final = "its replica or its disk is not responding"
 FENCED: Final = "its host has been fenced"
 OUTVOTED: Final = "the quorum device has chosen this node"
-BOTH_WROTE: Final = (
-    "both nodes continued alone and accepted writes, so fencing is unsafe: a running node was "
-    "reported as off, or the quorum device chose both"
-)
+BOTH_WROTE: Final = str(Condition(Code.BOTH_WROTE))
 
 
 class Setup(NamedTuple):
@@ -192,57 +190,40 @@ class Pair:
 
     # -- for operators -----------------------------------------------------------------------------
 
-    def explain(self, peer: str, *, has_lost_data: bool) -> str:
+    def explain(self, peer: str, *, has_lost_data: bool) -> Condition:
         """Return why this replica does not continue without the voter named `peer`.
 
         `has_lost_data` says that a replica is running there, but not with that voter's data.
         """
         if self.awaits(Authority.FENCING):
-            return (
-                f"waiting for {peer} to return or to be fenced: if its power is off, run "
-                f"`unisono fence confirm {peer}` on this node"
-            )
+            return Condition(Code.AWAITING_FENCING, member=peer)
         if self.may_win_vote:
-            return f"waiting for {peer} to return, or for the vote of the quorum device"
+            return Condition(Code.AWAITING_VOTE, member=peer)
         if self._is_ring_unchanged:
-            return f"the replica on {peer} is not responding: stop or restart it"
+            return Condition(Code.PEER_UNRESPONSIVE, member=peer)
         if self.relies_on(Authority.FENCING):
-            return f"{peer} is back without a working replica: start that, or fence the node again"
-        cause = "has not been in sync with it since a restart or an exclusion"
+            return Condition(Code.PEER_WITHOUT_REPLICA, member=peer)
+        cause = Code.NOT_IN_SYNC
         if self.awaits(Authority.DEVICE):
-            cause = "has lost the quorum device's vote or connection"
+            cause = Code.VOTE_LOST
         elif self.right:
-            cause = "has not met it since the ring changed"
-        remedy = f"Start {peer}"
-        if has_lost_data:
-            remedy = f"The replica on {peer} is running without its data: put its directory back"
-        return (
-            f"this replica may be stale: {peer} may have continued alone, and this one {cause}. "
-            f"{remedy}, or use `unisono admin force-new-cluster` if its data is lost"
-        )
+            cause = Code.RING_CHANGED
+        code = Code.PEER_WITHOUT_DATA if has_lost_data else Code.MAY_BE_STALE
+        return Condition(code, member=peer, cause=Condition(cause))
 
-    def find_weakness(self, configuration: Configuration) -> str:
-        """Return why two voters would not survive a failure, or an empty string."""
+    def find_weakness(self, configuration: Configuration) -> Condition | None:
+        """Return why two voters would not survive a failure, if they would not."""
         if len(configuration.voters) != 2:
-            return ""
+            return None
         if sole := dict(configuration.voters).get(configuration.sole):
-            return f"only {sole} has the latest writes, until the other voter has caught up"
+            return Condition(Code.SINGLE_COPY, member=sole)
         if not configuration.authority:
-            return (
-                "with two voters, service stops if either fails: add a third, or run them on a "
-                "daemon's ring of two nodes that has a quorum device or two_node"
-            )
+            return Condition(Code.NO_FAILOVER)
         if configuration.authority is Authority.DEVICE and not self.setup.connections:
-            return (
-                "service stops if the other node fails, because corosync-qdevice has no connection "
-                "to its server in this process's network namespace"
-            )
+            return Condition(Code.DEVICE_DISCONNECTED)
         if configuration.authority is Authority.FENCING and self.source_problem:
-            return (
-                "if the other node fails, service may wait for `unisono fence confirm`, "
-                f"because {self.source_problem}"
-            )
-        return ""
+            return Condition(Code.NO_FENCING_REPORT, problem=self.source_problem)
+        return None
 
 
 def is_sole(configurations: Sequence[Configuration], member: bytes) -> bool:

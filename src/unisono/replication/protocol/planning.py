@@ -9,6 +9,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
+from unisono._base.conditions import Code, Condition, explain
 from unisono._base.errors import StorageError
 from unisono._base.levels import Levels, clean_release, describe_mismatch
 from unisono._base.limits import NODES_MAX
@@ -49,16 +50,20 @@ class Plan(NamedTuple):
 
 
 class Blocked(NamedTuple):
-    """The reason why no view can start."""
+    """Why no view can start."""
 
-    reason: str
+    conditions: tuple[Condition, ...]
+    """The cause, followed by what contributes to it."""
     missing: int
     """The number of additional members that are needed, or 0 if that is not the obstacle."""
 
+    @property
+    def reason(self) -> str:
+        """The conditions as text."""
+        return explain(self.conditions)
 
-NO_INTACT_LOG: Final = Blocked(
-    "no member that is present has intact data: start one that has, or restore a backup", 1
-)
+
+NO_INTACT_LOG: Final = Blocked((Condition(Code.NO_INTACT_DATA),), 1)
 
 
 # -- The most recent log, and who may join it ------------------------------------------------------
@@ -306,21 +311,18 @@ def choose_level(reports: Reports) -> int:
     )
 
 
-def find_incompatible(reports: Reports, level: int) -> dict[ProcessId, str]:
+def find_incompatible(reports: Reports, level: int) -> dict[ProcessId, Condition]:
     """Return the replicas that cannot take part at `level`, each with the reason."""
     refused = {key: each for key, each in reports.items() if not each.levels.supports(level)}
     releases = {clean_release(each.release) for key, each in reports.items() if key not in refused}
-    others = f" (release {', '.join(sorted(releases))})" if releases else ""
     return {
-        process: (
-            f"version mismatch: member {report.name} (release {clean_release(report.release)}) "
-            f"supports format level {report.levels}, but the cluster{others} uses level "
-            f"{level}. Its data is unchanged. "
-            + (
-                f"Upgrade {report.name}"
-                if report.levels.high < level
-                else "Run the release of the other members, and see the upgrade guide"
-            )
+        process: Condition(
+            Code.RELEASE_TOO_OLD if report.levels.high < level else Code.RELEASE_TOO_NEW,
+            member=report.name,
+            release=clean_release(report.release),
+            levels=str(report.levels),
+            releases=tuple(sorted(releases)) or ("unknown",),
+            level=level,
         )
         for process, report in refused.items()
     }

@@ -10,6 +10,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from unisono._base.conditions import Code, Condition
 from unisono._base.errors import StorageError, WireError
 from unisono._base.levels import Levels, describe_mismatch
 from unisono.replication.protocol.client import Client, CommitCallback
@@ -77,6 +78,7 @@ TAKEOVER_RETRIES: Final = 2
 """For how many attempts at a view a takeover that is under way is not reported as an outage."""
 REPLAY_SHARE: Final = 64
 """The fraction of a large snapshot's size that a clean stop may leave in the log."""
+_INCOMPATIBLE: Final = Code.RELEASE_TOO_OLD, Code.RELEASE_TOO_NEW
 
 
 class Established(NamedTuple):
@@ -93,7 +95,7 @@ class Established(NamedTuple):
 class Mismatch(NamedTuple):
     """An event: another replica is left out because of its version or its cluster."""
 
-    reason: str
+    reason: Condition
 
 
 Event: TypeAlias = Established | Blocked | Mismatch
@@ -130,7 +132,7 @@ class ReplicaCore:
         """The operator's change to make in any view that this replica starts."""
         self.peers: dict[ProcessId, DoViewChange] = {}
         """The latest report of each process in the group. It is kept only to inform operators."""
-        self.mismatches: dict[ProcessId, str] = {}
+        self.mismatches: dict[ProcessId, Condition] = {}
         """Why each process in the group that has another version or cluster is left out."""
         self.steady_time_ns = wall_time_ns
         """The clock for `serving_since_us`. The driver supplies one that is never stepped."""
@@ -285,12 +287,12 @@ class ReplicaCore:
         if sender in self._members and (version := find_foreign_version(data)):
             peer = f"process {sender[1]} on node {sender[0]}"
             theirs, ours = Levels(version, version), Levels(PROTOCOL_VERSION, PROTOCOL_VERSION)
-            reason = describe_mismatch("replication protocol", peer, theirs=theirs, ours=ours)
-            self._report_mismatch(sender, reason)
+            detail = describe_mismatch("replication protocol", peer, theirs=theirs, ours=ours)
+            self._report_mismatch(sender, Condition(Code.PROTOCOL_MISMATCH, detail=detail))
             self._unresponsive.add(sender)
             self._try_to_start_view()
 
-    def _report_mismatch(self, process: ProcessId, reason: str) -> None:
+    def _report_mismatch(self, process: ProcessId, reason: Condition) -> None:
         if process not in self.mismatches:
             self.mismatches[process] = reason
             self.events.append(Mismatch(reason))
@@ -626,9 +628,9 @@ class ReplicaCore:
     def _on_blocked(self, blocked: Blocked, view_change: ViewChange) -> None:
         if self._try_to_take_over(view_change) and self._retries < TAKEOVER_RETRIES:
             return
-        problem, *mismatches = blocked.reason.partition("; version mismatch")
-        if problem.startswith("no majority") and (reason := self.explain_lost_peer()):
-            blocked = blocked._replace(reason="".join((reason, *mismatches)))
+        if blocked.conditions[0].code is Code.NO_MAJORITY and (reason := self.explain_lost_peer()):
+            refusals = (each for each in blocked.conditions if each.code in _INCOMPATIBLE)
+            blocked = blocked._replace(conditions=(reason, *refusals))
         if blocked != self.blocked:
             self.blocked = blocked
             self.events.append(blocked)
@@ -647,7 +649,7 @@ class ReplicaCore:
         kin = reports if self.settings.is_mergeable else select_kin(reports, configuration)
         for process, reason in find_incompatible(kin, configuration.level).items():
             if process == self._me:
-                raise StorageError(reason)
+                raise StorageError(str(reason))
             self._report_mismatch(process, reason)
 
     def _on_start_view(self, start: StartView, sender: ProcessId) -> None:
@@ -785,7 +787,7 @@ class ReplicaCore:
             if pair.setup.authority or view.record.configuration.authority:
                 self.propose_view()
 
-    def explain_lost_peer(self) -> str:
+    def explain_lost_peer(self) -> Condition | None:
         """Return why this replica cannot do without the other of two voters, if it is one."""
         member = self.state.member
         for latest in self.state.configurations[-1:]:
@@ -795,8 +797,8 @@ class ReplicaCore:
                 there = [x for x in self.peers.values() if x.name == peer.name]
                 is_lost = bool(there) and all(x.member != peer.id or x.is_damaged for x in there)
                 reason = self.pair.explain(peer.name, has_lost_data=is_lost)
-                return "" if self.pair.evidence else reason
-        return ""
+                return None if self.pair.evidence else reason
+        return None
 
     # -- state transfer ----------------------------------------------------------------------------
 

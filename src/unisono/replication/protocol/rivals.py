@@ -9,6 +9,7 @@ from collections.abc import Collection
 from math import inf
 from typing import Final
 
+from unisono._base.conditions import Code, Condition
 from unisono.replication.protocol.configuration import Configuration, ProcessId
 from unisono.replication.protocol.messages import DoViewChange
 from unisono.replication.protocol.planning import Reports, is_foreign, rank
@@ -132,10 +133,8 @@ def find_offshoots(reports: Reports, cluster: bytes) -> dict[ProcessId, float]:
     }
 
 
-def describe_stranger(report: DoViewChange) -> str:
+def describe_stranger(report: DoViewChange) -> Condition:
     """Return what an operator is told about a member that holds another cluster's data."""
-    cluster = f"cluster {report.cluster.hex()}" if report.cluster else "a new, restored cluster"
-    return (
-        f"member {report.name} belongs to {cluster}: stop the members of the cluster that clients "
-        "should not use"
-    )
+    if report.cluster:
+        return Condition(Code.OTHER_CLUSTER, member=report.name, cluster=report.cluster.hex())
+    return Condition(Code.RESTORED_CLUSTER, member=report.name)

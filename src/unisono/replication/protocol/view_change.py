@@ -17,6 +17,7 @@ from typing import Final
 from msgspec import structs
 from msgspec.structs import replace
 
+from unisono._base.conditions import Code, Condition
 from unisono.replication.protocol.configuration import Configuration, ProcessId, Voter, is_quorum
 from unisono.replication.protocol.log import Participant, ViewRecord
 from unisono.replication.protocol.messages import MEMBER_ID_BYTES, DoViewChange, StartView
@@ -101,11 +102,12 @@ class ViewChange:
                 proposal = proposal._replace(request=None)  # it may be meant for another cluster
             plan = _plan(reports, proposal, join_entries_max, level, is_complete=is_complete)
         if isinstance(plan, Blocked):
-            reasons = plan.reason, *find_incompatible(reports, level).values()
-            return plan._replace(reason="; ".join(reasons))
+            conditions = *plan.conditions, *find_incompatible(reports, level).values()
+            return plan._replace(conditions=conditions)
         kin = reports if is_mergeable else select_kin(reports, plan.configuration)
         level = plan.configuration.level
-        rejected |= find_incompatible(kin, level) | dict.fromkeys(plan.offshoots, OFFSHOOT)
+        rejected |= {key: str(why) for key, why in find_incompatible(kin, level).items()}
+        rejected |= dict.fromkeys(plan.offshoots, OFFSHOOT)
         if not is_mergeable:
             rejected |= find_rejected(reports, plan.configuration, plan.participants)
         authority = choose_authority(plan.configuration, plan.participants.values())
@@ -208,9 +210,10 @@ def _name_strangers(blocked: Blocked, reports: Reports, cluster: bytes) -> Block
     if not strangers:
         return blocked
     # The strangers show this reason too, so it must say whose it is.
-    names = ", ".join(sorted(reports[key].name for key in kin))
-    reason = f"in the cluster of {names}, {blocked.reason}"
-    return blocked._replace(reason="; ".join((reason, *strangers)))
+    names = tuple(sorted(reports[key].name for key in kin))
+    cause, *details = blocked.conditions
+    cause = Condition(Code.SEVERAL_CLUSTERS, members=names, cause=cause)
+    return blocked._replace(conditions=(cause, *details, *strangers))
 
 
 def _prefer_originals(
@@ -342,21 +345,16 @@ def _explain_missing_quorum(
     lacking = next(
         (each for each in configurations if not each.has_majority(counted)), configurations[-1]
     )
-    absent = [voter.name for voter in lacking.voters if voter.id not in counted]
+    absent = tuple(voter.name for voter in lacking.voters if voter.id not in counted)
     size, needed = len(lacking.voters), lacking.quorum_size + bool(lacking.sole)
     present = size - len(absent)
-    problem = "the cluster's first start was interrupted" if lacking.is_unanimous else "no majority"
-    reason = (
-        f"{problem}: {present} of {size} voters are present with their data, and "
-        f"{needed} are needed (missing: {', '.join(absent)})"
-    )
+    code = Code.START_INTERRUPTED if lacking.is_unanimous else Code.NO_MAJORITY
+    conditions = [Condition(code, present=present, size=size, needed=needed, missing=absent)]
     if restarted := sorted({report.name for report in members.values()}.intersection(absent)):
-        reason += f"; running without their own intact data: {', '.join(restarted)}"
-        if len(restarted) < len(absent):
-            reason += "; start the other voters"
-        elif lacking.is_durable:
-            reason += "; if it is lost, restore a backup or use `unisono admin force-new-cluster`"
-    return Blocked(reason, max(needed - present, 0))
+        code = Code.DATA_MISSING if lacking.is_durable else Code.MEMORY_LOST
+        code = Code.SOME_DATA_MISSING if len(restarted) < len(absent) else code
+        conditions.append(Condition(code, members=tuple(restarted)))
+    return Blocked(tuple(conditions), max(needed - present, 0))
 
 
 def _plan_merge(reports: Reports, level: int) -> Plan | Blocked:
@@ -368,9 +366,8 @@ def _plan_merge(reports: Reports, level: int) -> Plan | Blocked:
     size = min(report.size for report in reports.values())
     missing = size - len({report.name for report in reports.values()})
     if not reports[donor].head.index and missing > 0:
-        names = ", ".join(sorted({report.name for report in reports.values()}))
-        reason = f"a new cluster needs all {size} members, but has only {names}: start the others"
-        return Blocked(reason, missing)
+        names = tuple(sorted({report.name for report in reports.values()}))
+        return Blocked((Condition(Code.NEW_CLUSTER_INCOMPLETE, size=size, members=names),), missing)
     is_durable = any(report.is_durable for report in reports.values())
     voters = tuple(
         Voter(report.member, report.name)
@@ -505,13 +502,9 @@ def plan_bootstrap(
     # A member that is absent or silent may hold the data, or may be starting a second cluster.
     if len(candidates) < size or not is_complete:
         reason = _explain_missing_members(reports, size, is_durable=is_durable)
-        return Blocked(reason, max(size - len(candidates), 0))
+        return Blocked((reason,), max(size - len(candidates), 0))
     if absent := _find_absent_founders(reports):
-        return Blocked(
-            "the cluster's first start was interrupted, and needs all of its voters (missing: "
-            f"{', '.join(absent)}). If they are gone for good, start again with empty members",
-            len(absent),
-        )
+        return Blocked((Condition(Code.FOUNDERS_MISSING, missing=tuple(absent)),), len(absent))
     restored = {process: each for process, each in reports.items() if has_history(each)}
     donor = find_donor(restored or reports)
     if donor is None:
@@ -535,7 +528,7 @@ def plan_bootstrap(
     if len({voter.id for voter in configuration.voters}) < size or any(
         is_foreign(report, configuration) for report in reports.values()
     ):
-        return Blocked("the members' data directories are clones, or hold different restores", 0)
+        return Blocked((Condition(Code.CLONES),), 0)
     unanimous = replace(configuration, is_unanimous=True)
     return Plan(donor, reports, configuration, is_forced=True, outgoing=(unanimous,))
 
@@ -553,12 +546,12 @@ def _find_absent_founders(reports: Reports) -> list[str]:
     return sorted({voter.name for voter in founders if voter.id not in ids} - names)
 
 
-def _explain_missing_members(reports: Reports, size: int, *, is_durable: bool) -> str:
+def _explain_missing_members(reports: Reports, size: int, *, is_durable: bool) -> Condition:
     names = {report.name for report in reports.values()}
     eligible = {each.name for each in reports.values() if can_vote(each, is_durable=is_durable)}
     if len(eligible) >= size:
-        return "a new cluster needs an answer from every process in its group, and one is silent"
-    reason = f"a new cluster needs all {size} members, but has only {', '.join(sorted(eligible))}"
-    if in_memory := ", ".join(sorted(names - eligible)):
-        return f"{reason}: pass `data_dir` to {in_memory} as well, or to no member"
-    return f"{reason}: start the others"
+        return Condition(Code.NEW_CLUSTER_SILENT)
+    members = tuple(sorted(eligible))
+    if in_memory := tuple(sorted(names - eligible)):
+        return Condition(Code.NEW_CLUSTER_MIXED, size=size, members=members, missing=in_memory)
+    return Condition(Code.NEW_CLUSTER_INCOMPLETE, size=size, members=members)

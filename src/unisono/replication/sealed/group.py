@@ -22,6 +22,7 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Any, Final, Self
 
+from unisono._base.conditions import Code, Condition
 from unisono._base.errors import ClusterError, UsageError, WireError
 from unisono._base.ids import NodeId, Pid
 from unisono._os.entropy import random_bytes
@@ -282,19 +283,12 @@ class MembersGroup(SealedGroup):
         self._members.set_hello(SEALED_HELLO)
         self._changed.set()
 
-    def explain_strangers(self) -> str:
-        """Return what to do about the processes that lack this member's key, or ""."""
+    def explain_strangers(self) -> Condition | None:
+        """Return what to do about the processes that lack this member's key, if there are any."""
         if not self._reported or not (strangers := self._reported & self._members.unauthenticated):
-            return ""
-        if strangers & self._members.hellos.keys():
-            return (
-                "other members have a different key, as after a rotation of the authkey: copy the "
-                "key file of a member that has the store"
-            )
-        return (
-            "other members run without a key: finish their upgrade with `unisono admin "
-            "raise-level`, or pass --insecure until this member has joined them"
-        )
+            return None
+        has_key = strangers & self._members.hellos.keys()
+        return Condition(Code.KEY_DIFFERS if has_key else Code.PEERS_WITHOUT_KEY)
 
     def _on_excluded(self, processes: frozenset[Process]) -> None:
         if new := processes - self._reported:

@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack, closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from unisono._base.conditions import Code
 from unisono._base.errors import (
     CommitUnknown,
     ConnectionLost,
@@ -148,7 +149,9 @@ def find_outage(client: "Cluster | BlockingCluster", error: Exception) -> "Store
     if not (isinstance(error, TimeoutError) and is_tcp(channel.target.address) and is_present):
         return None
     text = channel.explain() or f"{channel.target.address}: no majority has confirmed the request"
-    return StoreWait("majority" if channel.status.lacks_majority else "sync", text)
+    if channel.status.lacks_majority:
+        return StoreWait("majority", text, code=Code.NO_MAJORITY.value)
+    return StoreWait("sync", text, code=Code.OTHER.value)
 
 
 @contextmanager

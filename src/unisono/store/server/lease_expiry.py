@@ -33,6 +33,7 @@ from typing import Annotated, Final, TypeAlias
 from msgspec import DecodeError, Meta, Struct, msgpack
 from msgspec.structs import replace
 
+from unisono._base.conditions import Code, Condition
 from unisono._base.errors import CommitUnknown
 from unisono._base.holds import CLOCK_RATE_RATIO_MAX
 from unisono._os.lease_host import ProcessIdentity, lease_host
@@ -79,10 +80,6 @@ RENEWAL_SPACING_SECONDS: Final = 0.02
 """The minimum time between a member's entries with renewals, so that many share one."""
 HEDGE_SECONDS: Final = 0.4
 """How long a renewal waits before the primary is asked, or is asked again."""
-LOCK_DELAY: Final = (
-    "this cluster is new or may have lost writes, so no lock is granted until any earlier holders "
-    "must have stopped. If there are none, run `unisono admin end-lock-delay`"
-)
 Notices: TypeAlias = list[tuple[str, int]] | None
 """The holdings that a lease has lost, or None if it has ended."""
 RenewalCallback: TypeAlias = Callable[[Notices, CommitUnknown | None], object]
@@ -342,7 +339,8 @@ class LeaseExpiry:
             return None
         seconds = max(counters.seconds_max, self._default_seconds) * CLOCK_RATE_RATIO_MAX
         remaining = seen_at + seconds - self._now()
-        return StoreWait("lock-delay", LOCK_DELAY, max(remaining, 0.0))
+        delay = Condition(Code.LOCK_DELAY)
+        return StoreWait("lock-delay", str(delay), max(remaining, 0.0), delay.code.value)
 
     def _check_delay(self) -> None:
         """End the lock delay once it outlasts the leases that lost entries may have granted."""

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from msgspec import Struct
 
+from unisono._base.conditions import Code, Condition, explain
 from unisono._base.errors import CommitUnknown, StorageError, UnisonoError, UsageError
 from unisono._base.holds import FAILURE_DETECTION_SECONDS, PAIR_DECISION_SECONDS, default_lease
 from unisono._base.inline_calls import run_inline
@@ -39,10 +40,9 @@ from unisono.replication.latency import LatencyMeter
 from unisono.replication.levels import LEVELS, NO_LEVEL
 from unisono.replication.protocol.client import CommitCallback
 from unisono.replication.protocol.log import LogEntry, ViewRecord
-from unisono.replication.protocol.pair import BOTH_WROTE
 from unisono.replication.protocol.settings import ReplicaSettings, Space
 from unisono.replication.protocol.storage import Volume
-from unisono.replication.status import StoreStatus, StoreWait, list_waits
+from unisono.replication.status import StoreStatus, list_waits, report
 from unisono.replication.store import open_store
 from unisono.store.limits import PRODUCER_PERCENT_MAX, REMOTE_LEASE_SECONDS_MAX
 from unisono.store.server.admin.live import StoreAdmin
@@ -67,10 +67,7 @@ from unisono.store.state.operations import AddKey, Capacity, encode_operation
 if TYPE_CHECKING:
     from unisono.replication.sealed.group import MembersGroup
 
-NO_KEY_WARNING: Final = (
-    "the store has no key, so every user of the daemon can read and change it: finish the upgrade "
-    "with `unisono admin raise-level`"
-)
+NO_KEY_WARNING: Final = Condition(Code.NO_KEY)
 STALL_WARNING_SECONDS: Final = 5.0
 """How long a member waits for a view before it logs the reason."""
 LEASE_SECONDS: Final = 10.0
@@ -474,30 +471,35 @@ class Member:
     def _label(self) -> str:
         return self.log_name.decode(errors="backslashreplace")
 
+    def list_reasons(self) -> tuple[Condition, ...]:
+        """Return why the member cannot commit operations, cause first, or nothing if it can."""
+        reasons = self.driver.list_reasons()
+        if not reasons and self.error:
+            reasons = (Condition(Code.FAILED, error=str(self.error)),)
+        if not reasons and self._is_lone_voter:
+            return (Condition(Code.LONE_VOTER, size=self.settings.voters),)
+        if reasons and self._sealed_group and (advice := self._sealed_group.explain_strangers()):
+            return *reasons, advice
+        return reasons
+
     def explain_unavailability(self) -> str:
-        """Return why the member cannot commit operations, or an empty string if it can."""
-        reason = self.driver.explain_unavailability() or str(self.error or "")
-        if not reason and self._is_lone_voter:
-            return (
-                f"the store has one voter, but the cluster has {self.settings.voters} nodes: keep "
-                "the data directory of one node and start the other members with empty ones, or "
-                "pass --size 1 if no other node has a store"
-            )
-        if reason and self._sealed_group and (advice := self._sealed_group.explain_strangers()):
-            return f"{reason}; {advice}"
-        return reason
+        """Return `list_reasons` as text."""
+        return explain(self.list_reasons())
 
     def complete_status(self, status: StoreStatus) -> StoreStatus:
         """Add this member's clients, and everything that their requests wait for, to a status."""
-        waits = list_waits(self.driver)
-        if not waits and self._is_lone_voter:
-            waits = (StoreWait("majority", self.explain_unavailability()),)
-        waits += tuple(filter(None, [self.expiry.describe_delay()]))
-        status = self.capacity.complete_status(status)
-        warning = status.warning
-        if self.keyring.is_overdue and warning != BOTH_WROTE:  # doctor recognises that one
-            warning = "; ".join(filter(None, (NO_KEY_WARNING, warning)))
-        return replace(status, clients=self.count_clients(), waits=waits, warning=warning)
+        reasons, warnings = self.list_reasons(), status.warnings
+        if self.keyring.is_overdue:
+            warnings = *warnings, report(NO_KEY_WARNING)
+        return replace(
+            self.capacity.complete_status(status),
+            clients=self.count_clients(),
+            waits=(*list_waits(reasons), *filter(None, [self.expiry.describe_delay()])),
+            reason=status.reason and explain(reasons),
+            reasons=status.reasons and tuple(map(report, reasons)),
+            warning=explain(warnings),
+            warnings=warnings,
+        )
 
     def _on_event(self, event: object) -> None:
         self._update_gateways()

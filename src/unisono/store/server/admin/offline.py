@@ -7,6 +7,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Literal, TypeAlias, cast
 
+from unisono._base.conditions import Code, Condition
 from unisono._base.errors import StorageError, UsageError, WireError
 from unisono._base.limits import REPLICA_GROUP_PREFIX
 from unisono._os.callbacks import guard_observer
@@ -14,7 +15,7 @@ from unisono.replication.admin import AIS_LOG_NAME, NO_OBJECTS
 from unisono.replication.levels import LEVELS
 from unisono.replication.protocol.executor import StateMachine
 from unisono.replication.protocol.planning import check_level
-from unisono.replication.status import StoreMember, StoreStatus
+from unisono.replication.status import StoreMember, StoreStatus, report
 from unisono.replication.storage import maintenance
 from unisono.replication.storage.backup_file import NamedLog
 from unisono.store.state.catalog import Catalog, ObjectInfo
@@ -225,9 +226,9 @@ def describe_log(log: NamedLog) -> StoreStatus:
     """Return the status of a log that has been read, without replaying it."""
     metadata = log.contents.metadata
     _, configuration = maintenance.find_last_view(log.contents)
-    reason = "the status was read from files"
+    reason = Condition(Code.OFFLINE)
     if problem := maintenance.find_problem(log):
-        reason += f", in which {problem}"
+        reason = Condition(Code.FILES_DAMAGED, problem=problem)
     return StoreStatus(
         cluster=metadata.cluster.hex() if metadata else "",
         member=metadata.member.hex() if metadata else "",
@@ -236,7 +237,8 @@ def describe_log(log: NamedLog) -> StoreStatus:
         last_index=metadata.head.index if metadata else 0,
         size=configuration.size if configuration else 0,
         is_available=False,
-        reason=reason,
+        reason=str(reason),
+        reasons=(report(reason),),
         members=tuple(
             StoreMember(each.id.hex(), each.name, "voter", "unknown", configuration.is_durable)
             for each in sorted(configuration.voters, key=lambda each: each.name)

@@ -1,16 +1,19 @@
 """What the monitoring tools learn from a member. docs/reference/store-status.md has the fields."""
 
+from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple, TypeAlias
 
 from msgspec import DecodeError, msgpack
 
+from unisono._base.conditions import Code, Condition
 from unisono._base.errors import WireError
 from unisono.replication.latency import Latency
-from unisono.replication.status import StoreStatus
+from unisono.replication.status import StoreCondition, StoreStatus, StoreWait, report
 
 STALL_SECONDS: Final = 2.0
 """The age from which a pending commit or disk write counts as stalled."""
+Verdict: TypeAlias = Literal["healthy", "degraded", "unavailable", "unknown"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +87,47 @@ class Overview(StoreStatus):
     def is_ready(self) -> bool:
         """Whether the member has a majority, and its commits complete."""
         return self.is_available and self.commit_latency.pending_seconds < STALL_SECONDS
+
+    @property
+    def verdict(self) -> Verdict:
+        """The one judgement that `status`, `doctor`, the page and the metrics show."""
+        if not self.is_ready:
+            return "unavailable"
+        return "degraded" if any(self.find_faults()) else "healthy"
+
+    @property
+    def usage(self) -> dict[str, tuple[int, int]]:
+        """The bytes in use and the limit of each resource whose limit is known."""
+        label = "budget" if self.budget_bytes < self.quota_bytes else "quota"
+        usage = {label: (self.used_bytes, self.budget_bytes)}
+        if self.disk_total_bytes:
+            usage["volume"] = self.disk_total_bytes - self.disk_free_bytes, self.disk_total_bytes
+        if self.memory_limit_bytes:
+            usage["memory"] = self.memory_bytes, self.memory_limit_bytes
+        return usage
+
+    def find_faults(self) -> Iterator[StoreCondition | StoreWait]:
+        """Yield what makes calls fail or wait, or has cost the cluster a voter, causes first."""
+        # The member's own trouble explains what it says of the others.
+        yield from (each for each in self.waits if each.code == Code.DAEMON_LOST)
+        yield from (each for each in self.warnings if each.code == Code.BOTH_WROTE)
+        for each in self.missing_voters:
+            if each.state == "absent":
+                yield report(Condition(Code.VOTER_ABSENT, member=each.name))
+            elif self.is_available:  # otherwise, it may be this member that lags
+                yield report(Condition(Code.VOTER_LAGGING, member=each.name, lag=each.lag or 0))
+        if 0 < (voters := len(self.voters)) < self.size:
+            yield report(Condition(Code.TOO_FEW_VOTERS, voters=voters, size=self.size))
+        if (seconds := self.disk_latency.pending_seconds) >= STALL_SECONDS:
+            yield report(Condition(Code.DISK_STALLED, member=self.name, seconds=round(seconds)))
+        yield from (each for each in self.waits if each.code != Code.DAEMON_LOST)
+        if all(each.kind == "lock-delay" for each in self.waits) and not self.is_ready:
+            seconds = round(self.commit_latency.pending_seconds)
+            stall = report(Condition(Code.COMMIT_STALLED, member=self.name, seconds=seconds))
+            yield from self.reasons or [stall]
+        for resource, (used, limit) in self.usage.items():
+            if used >= limit:
+                yield report(Condition(Code.EXHAUSTED, resource=resource))
 
 
 class MemoryQuota(NamedTuple):

@@ -17,7 +17,7 @@ from unisono._base.errors import UsageError
 from unisono._os.wall_clock import wall_time
 from unisono.replication.admin import observe, wait_until
 from unisono.replication.driver import ReplicaDriver
-from unisono.replication.status import StoreStatus, describe_cluster
+from unisono.replication.status import StoreStatus, describe_cluster, hide_others
 from unisono.store.server.admin.overview import (
     STALL_SECONDS,
     ClientSummary,
@@ -77,6 +77,13 @@ def summarize_member(
     driver, catalog = member.driver, member.catalog
     now = asyncio.get_running_loop().time()
     status = member.complete_status(status)
+    commits = driver.commit_latency.summarize(now)
+    if commits.pending_seconds >= STALL_SECONDS and status.age_seconds is not None:
+        status = replace(status, age_seconds=max(status.age_seconds, commits.pending_seconds))
+        if status.is_available:  # its view may have ended unnoticed, as when its daemon hangs
+            status = replace(status, members=hide_others(status.members, status.member))
+    # Other members may have handed out the jobs since.
+    known_at = (wall_time() // 10**9) - int(status.age_seconds or 0)
     inherited = {each.name: getattr(status, each.name) for each in fields(status)}
     remaining = member.client_expiry.list_remaining()
     assert driver.disk_latency is not None
@@ -86,15 +93,15 @@ def summarize_member(
         namespace=member.settings.namespace,
         read_latency=member.read_latency.summarize(member.stopwatch.now()),
         write_latency=member.write_latency.summarize(member.stopwatch.now()),
-        commit_latency=driver.commit_latency.summarize(now),
+        commit_latency=commits,
         disk_latency=driver.disk_latency.summarize(now),
         used_bytes=catalog.used_bytes,
         quota_bytes=catalog.quota_bytes,
         object_count=len(catalog.objects),
         queue_count=catalog.objects.queues.count,
-        jobs=_summarize_jobs(catalog.objects.queues.totals),
+        jobs=_summarize_jobs(catalog.objects.queues.totals, known_at),
         queues={
-            _text(name): _summarize_jobs(catalog.objects.peek(name).jobs or JobCounts())
+            _text(name): _summarize_jobs(catalog.objects.peek(name).jobs or JobCounts(), known_at)
             for name in catalog.objects.queues.select(prefixes, ROWS_MAX)
         },
         lock_count=len(catalog.locks.queues),
@@ -108,8 +115,8 @@ def summarize_member(
     )
 
 
-def _summarize_jobs(jobs: JobCounts) -> QueueSummary:
-    age = 0 if jobs.due_at is None else max(0, wall_time() // 10**9 - jobs.due_at)
+def _summarize_jobs(jobs: JobCounts, now: int) -> QueueSummary:
+    age = 0 if jobs.due_at is None else max(0, now - jobs.due_at)
     return QueueSummary(jobs.ready, jobs.delayed, jobs.reserved, jobs.dead, age)
 
 
