@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from unisono._os.linux.cpu_quota import CpuQuota
 from unisono.store.embedded import loop_monitor
 from unisono.store.embedded.loop_monitor import LoopMonitor, Sample, unwatch_loop, watch_loop
 
@@ -111,6 +112,25 @@ async def test_only_time_in_which_the_process_could_run_is_blamed_on_code(
 ) -> None:
     judge(*samples)
     assert all(words in line for words, line in zip(expected, caplog.messages, strict=True))
+
+
+@pytest.mark.parametrize(
+    ("share", "ran", "throttled", "expected"),
+    [
+        (0.02, 0.002, 1, ["its CPU quota of 2.0% of a processor was used up"]),
+        (0.02, 0, 1, ["its CPU quota of 2.0% of a processor was used up"]),
+        (0.02, 0, 0, ["has been blocked"]),
+        (0.9, 0.09, 1, ["has been blocked"]),
+    ],
+    ids=["runs_in_slices", "waits_for_a_throttled_thread", "sleeps", "computes"],
+)
+async def test_quota_is_blamed_although_the_thread_shows_no_wait(
+    caplog: pytest.LogCaptureFixture, share: float, ran: float, throttled: int, expected: list[str]
+) -> None:
+    quotas = {n: CpuQuota(share, Path(), n * throttled, n) for n in range(1, 300)}
+    judge(*({"at": n / 10, "ran": n * ran, "quota": quota} for n, quota in quotas.items()))
+    lines = caplog.messages if share < 0.5 else caplog.messages[:1]
+    assert all(words in line for words, line in zip(expected, lines, strict=True))
 
 
 async def test_repeated_absences_are_summarised(

@@ -25,6 +25,7 @@ from pathlib import Path
 from types import FrameType
 from typing import Final, NamedTuple, TypeAlias
 
+from unisono._os.linux.cpu_quota import THROTTLED_SHARE_MIN, CpuQuota, list_quotas
 from unisono.store.embedded.member_log import LOGGER
 
 HEARTBEATS_PER_TIMEOUT: Final = 4
@@ -39,6 +40,9 @@ SAMPLE_CPU_SECONDS: Final = 0.01
 SUMMARY_SECONDS: Final = 600.0
 _STAT_BYTES_MAX: Final = 4096
 _QUEUED: Final = "it waited for a processor, because the host is busy or a CPU quota is used up"
+_THROTTLED: Final = "its CPU quota of {:.1%} of a processor was used up"
+OWN_SHARE_MIN: Final = 0.2
+"""The share of a stall that code must have used for a throttled process to name it."""
 _STOPPED: Final = "it was stopped, frozen or swapped out, or its host or VM was paused or busy"
 LIBRARY_PATHS: Final = (
     sysconfig.get_path("stdlib"),
@@ -71,6 +75,8 @@ class Sample(NamedTuple):
     """Whether it has been waiting for one since the previous sample."""
     extra_sleep: float = 0.0
     """How much longer than one interval the monitor's thread has slept on purpose."""
+    quota: CpuQuota | None = None
+    """The smallest CPU quota of the process, with its counters."""
 
 
 class LoopMonitor:
@@ -79,7 +85,7 @@ class LoopMonitor:
     __slots__ = (
         "_heartbeat_seconds", "_loop", "_members", "_stop_event", "_thread",
         "_thread_id", "_timeout_seconds", "_task", "_excused_seconds", "_blamed_at",
-        "_last_absence", "_absences", "_summary_at",
+        "_last_absence", "_absences", "_summary_at", "_quota",
     )  # fmt: skip
 
     def __init__(self, loop: asyncio.AbstractEventLoop, timeout_seconds: float) -> None:
@@ -98,6 +104,8 @@ class LoopMonitor:
         self._task = Path(f"/proc/self/task/{threading.get_native_id()}")
         self._excused_seconds = 0.0
         """For how long the process has not been scheduled since the last heartbeat."""
+        self._quota: CpuQuota | None = None
+        """The quota that has throttled the process since then."""
         self._blamed_at = self._summary_at = -math.inf
         self._absences, self._last_absence = 0, ""
         # A daemon thread, so that it does not delay a process that exits without cleaning up.
@@ -149,6 +157,11 @@ class LoopMonitor:
             is_idle = before is not None and ran == before.ran > 0
             is_queued = is_idle and b") R " in self._read("stat")
             sample = sample._replace(ran=ran, queued=queued, is_queued=is_queued)
+        # Searching for a quota is dear, and a new one matters only once the loop is late.
+        if now > sample.heartbeat_at + self._heartbeat_seconds:
+            return sample._replace(quota=min(list_quotas(), default=None))
+        if before and before.quota:
+            return sample._replace(quota=next(list_quotas([before.quota.group]), None))
         return sample
 
     def _read(self, name: str) -> bytes:
@@ -167,13 +180,20 @@ class LoopMonitor:
         sleeps = (sample.sleeps or 0) - (before.sleeps or 0)
         stopped = late - sleeps * sys.getswitchinterval() if sample.sleeps else 0.0
         queued = elapsed if sample.is_queued else min(sample.queued - before.queued, elapsed)
+        # A thread's own waits miss throttling that is still in progress, or that hits the thread
+        # that holds the GIL. The quota's counters cover the whole process.
+        if quota := _find_throttling(before, sample):
+            queued = max(elapsed - (sample.ran - before.ran), queued)
         if sample.heartbeat_at != before.heartbeat_at:
-            self._excused_seconds = 0.0
+            self._excused_seconds, self._quota = 0.0, None
+        self._quota = quota or self._quota
         was_absent = self._excused_seconds > limit
         stall_seconds = sample.at - sample.heartbeat_at - interval
         delay = max(stall_seconds, late, 0.0)  # waits that delayed nothing do not count
         self._excused_seconds = min(self._excused_seconds + max(stopped, queued), delay)
-        if stall_seconds - self._excused_seconds > limit and sample.heartbeat_at != self._blamed_at:
+        blocked_min = max(limit, OWN_SHARE_MIN * stall_seconds) if self._quota else limit
+        own_seconds = stall_seconds - self._excused_seconds
+        if own_seconds > blocked_min and sample.heartbeat_at != self._blamed_at:
             self._blamed_at = sample.heartbeat_at
             culprit = describe_frame(sample.frame) if sample.frame else "a thread that has exited"
             if late > limit:
@@ -183,6 +203,7 @@ class LoopMonitor:
         elif self._excused_seconds > limit and not was_absent:
             self._absences += 1
             cause = _QUEUED if 2 * queued > stopped else _STOPPED
+            cause = _THROTTLED.format(self._quota.share) if self._quota else cause
             self._last_absence = f"{self._excused_seconds:.1f} s: {cause}"
         if self._absences and sample.at >= self._summary_at:
             repeats = f"{self._absences} more times, most recently " if self._absences > 1 else ""
@@ -201,6 +222,16 @@ class LoopMonitor:
             text,
             extra={"for_operators": f"{text}. {remedy}"},  # `unisono member` logs this instead
         )
+
+
+def _find_throttling(before: Sample, sample: Sample) -> CpuQuota | None:
+    """Return the quota if it has throttled the process between two samples."""
+    if (quota := sample.quota) is None:
+        return None
+    throttled, periods = quota.throttled, quota.periods
+    if before.quota and before.quota.group == quota.group:
+        throttled, periods = throttled - before.quota.throttled, periods - before.quota.periods
+    return quota if throttled > THROTTLED_SHARE_MIN * periods else None
 
 
 def describe_frame(frame: FrameType) -> str:
