@@ -12,12 +12,15 @@ from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
+from unisono._base.conditions import Code, Condition
 from unisono._base.errors import ClusterError, CsError
 from unisono._os.linux.process import lock_holder
 from unisono.ais.paths import ais_status_endpoint
+from unisono.cli import host_services, target
 from unisono.cli.demo.local_cluster import (
     ChildProcess,
     await_members,
@@ -38,6 +41,7 @@ from unisono.cli.main import main
 from unisono.engine.client.daemon_status import read_status
 from unisono.fencing.paths import fenced_endpoint
 from unisono.replication.protocol.pair import BOTH_WROTE
+from unisono.store.client.url import Url
 
 HOW_TO = Path(__file__).parents[2] / "docs" / "how-to" / "fence-virtual-machines.md"
 FENCED = Commands("unisono-fenced", "unisono-fenced")
@@ -187,6 +191,31 @@ def test_split_of_the_ais_daemons_is_reported_before_the_absent_voter() -> None:
     assert "host2" in second.text
 
 
+@pytest.mark.parametrize(
+    ("reason", "remedy"),
+    [
+        (Condition(Code.AWAITING_FENCING, member="b"), "or fence it"),
+        (Condition(Code.DATA_MISSING, members=("b",)), "missing state directory"),
+        (Condition(Code.RING_LOST), "Fix the ring first"),
+        (Condition(Code.NO_QUORUM), "Fix the ring first"),
+        (Condition(Code.WRONG_STATE), "accept the current state"),
+        (Condition(Code.JOINING), "start the daemons that are missing"),
+    ],
+    ids=lambda value: str(getattr(value, "code", "")),
+)
+def test_remedy_for_ais_follows_the_code_or_the_text_of_an_old_daemon(
+    reason: Condition, remedy: str
+) -> None:
+    old = {"serves": False, "reason": str(reason), "warnings": []}
+    old |= {"storage": {"error": ""}, "versions": {"mismatches": []}}
+    misleading = "to be fenced, ring daemon"
+    conditions = {"reasons": [reason.export() | {"text": misleading}], "warnings": []}
+    for ais in old, old | {"reason": misleading, "conditions": conditions}:
+        (finding,) = examine_ais({"ais": ais}, FENCED).findings
+        assert remedy in finding.remedy
+    assert finding.code == reason.code
+
+
 @both_daemons
 def test_unknown_status_format_is_a_finding(
     daemon: Daemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -223,6 +252,20 @@ def test_file_of_fence_virtd_counts_only_if_it_is_meant_for_our_daemon(
     assert daemons._check_absent(daemon, FENCED, None).state is state
 
 
+@pytest.mark.parametrize("sign", ["owners.json", "unisono-aisd.conf", "ringid_1", ""])
+def test_host_with_another_product_is_not_told_to_start_a_member(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], sign: str
+) -> None:
+    monkeypatch.setattr(host_services, "FENCED_STATE_DIR", tmp_path / "owners.json.d")
+    monkeypatch.setattr(host_services, "AIS_CONFIG_FILE", tmp_path / "unisono-aisd.conf")
+    monkeypatch.setattr(target, "state_directory", lambda: tmp_path)
+    monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
+    (tmp_path / "owners.json.d").mkdir()
+    (tmp_path / ("owners.json.d" if sign == "owners.json" else "") / sign).touch()
+    target.report_absence("status", Mock(spec=Url, explain_absence=lambda: "start a member"))
+    assert bool(capsys.readouterr().err) == (not sign)
+
+
 @pytest.mark.long
 def test_host_with_only_the_fencing_daemon(
     tmp_path: Path, stack: ExitStack, capsys: pytest.CaptureFixture[str]
@@ -230,6 +273,12 @@ def test_host_with_only_the_fencing_daemon(
     daemon = start_fenced(stack, tmp_path)
     assert states(tmp_path) == [State.NOT_CONFIGURED, State.NOT_CONFIGURED, State.HEALTHY]
     assert main(["doctor", "--instance", str(tmp_path)]) == 0
+    assert main(["status", "--instance", str(tmp_path)]) == 0
+    output = "".join(capsys.readouterr())
+    assert "unisono-fenced: healthy" in output
+    assert not re.search("member|store|unisonod|aisd", output)
+    assert main(["metrics", "--instance", str(tmp_path)]) == 0
+    assert "unisono_fenc" in capsys.readouterr().out
     daemon.stop()
     assert not any((tmp_path / "unisono-fenced.blackbox").iterdir())
 
@@ -379,6 +428,12 @@ def test_ais_daemon_in_each_state(
     second.start()
     await_service([first, second])
     first.wait_until(lambda: main(["doctor", "--instance", str(instance)]) == 0, "become healthy")
+
+    capsys.readouterr()
+    assert main(["status", "--instance", str(instance), "--seconds", "0", "--json"]) == 0
+    status = json.loads(capsys.readouterr().out)
+    assert status["services"]["unisono-aisd"]["state"] == "healthy"
+    assert "store" not in status
 
     monkeypatch.setattr(daemons, "PROBE_SECONDS", 0.2)
     second.send_signal(signal.SIGSTOP)

@@ -14,6 +14,7 @@ from msgspec import msgpack, to_builtins
 
 import unisono
 from tests.cli.scrapes import read_values
+from unisono._base.released_texts import recognize
 from unisono._daemon.http_server import Request
 from unisono.cli.doctor.command import examine_member
 from unisono.cli.doctor.report import Cause, State
@@ -140,6 +141,7 @@ def test_member_without_its_daemon_says_so_first_and_calls_nobody_absent() -> No
             assert [(x.state, x.lag) for x in each.members[1:]] == [("unknown", None)] * 2
             assert not re.search("absent|lagging|present", " ".join(format_panel(panel)))
             assert panel.age and panel.sample["ready"] is None
+        assert recognize(store.reason) == "daemon_lost", "over TLS, clients get only this text"
         assert 30 <= store.age_seconds < 32
         assert store.jobs.oldest_seconds < 5
         values = read_values(await nodes[0].admin.metrics())

@@ -193,7 +193,7 @@ complete -c unisono -n '_shtab_unisono_using metrics' -l credentials -xka "(__fi
 complete -c unisono -n '_shtab_unisono_using metrics' -l instance -xka "(__fish_complete_directories)" -d 'instance directory of the daemon (default: $UNISONO_INSTANCE, or the system-wide daemon)'
 complete -c unisono -n '_shtab_unisono_using metrics' -l namespace -x -d 'namespace that the members must serve; it selects among those on top of a daemon'
 complete -c unisono -n '_shtab_unisono_using metrics' -l timeout -x -d 'how long to wait for a member (default: 10)'
-complete -c unisono -n '_shtab_unisono_using metrics' -l fenced -d 'export the metrics of unisono-fenced instead of unisonod'
+complete -c unisono -n '_shtab_unisono_using metrics' -l fenced -d 'export the metrics of unisono-fenced instead of unisonod, as on a host that runs neither unisonod nor a member'
 complete -c unisono -n '_shtab_unisono_using metrics' -l listen -x -d 'serve http://ADDRESS/metrics: unix:PATH, 127.0.0.1:PORT or [::1]:PORT'
 complete -c unisono -n '_shtab_unisono_using; and test $_shtab_unisono_npos -eq 0' -a blackbox -d 'print the blackbox of a daemon or member'
 complete -c unisono -n '_shtab_unisono_using blackbox' -s h -l help -d 'show this help message and exit'

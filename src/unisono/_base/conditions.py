@@ -9,10 +9,11 @@ docs/reference/codes.md is generated from this table.
 from collections.abc import Callable, Iterable
 from enum import StrEnum
 from string import Formatter
-from typing import Final, Self, TypeAlias
+from typing import Any, Final, Self, TypeAlias
 
 from unisono._base.text import format_command
 
+NEEDS_ROOT_TAG: Final = "[needs_root]"
 _NAME_FIELDS: Final = frozenset({"member", "members", "missing"})
 _NEW_CLUSTER: Final = "a new cluster needs all {size} members, but has only {members}"
 _COUNT: Final = (
@@ -21,6 +22,7 @@ _COUNT: Final = (
 )
 _NO_DATA: Final = "running without their own intact data: {members}"
 _STALE: Final = "this replica may be stale: {member} may have continued alone, and {cause}"
+_IN_FILE: Final = "{location}: {subject}: {problem}"
 _FORCE: Final = "or use `unisono admin force-new-cluster` if its data is lost"
 
 
@@ -216,6 +218,7 @@ class Code(StrEnum):
         "the cluster's state is not the one that ais.state_id names, so data may have been lost",
     )
     DIVERGED = "diverged", "the replica on this node has diverged and is being replaced"
+    INTERNAL_ERROR = "internal_error", "Internal error in the AIS services: {error}"
     FIRST_START = (
         "first_start",
         "no daemon that is present has any data, and an absent one might. If this is the first "
@@ -249,6 +252,21 @@ class Code(StrEnum):
         "grants_delayed",
         "no lock is granted for {seconds} s, until earlier holders must have stopped",
     )
+
+    # -- A configuration file, and the host on which it is to be used
+
+    SET_TWICE = "set_twice", _IN_FILE
+    NAME_MISSPELT = "name_misspelt", _IN_FILE
+    KEY_MISPLACED = "key_misplaced", _IN_FILE
+    VALUE_IGNORED = "value_ignored", _IN_FILE
+    VALUE_DUPLICATE = "value_duplicate", _IN_FILE
+    NAME_UNRESOLVED = "name_unresolved", _IN_FILE
+    NODE_UNLISTED = "node_unlisted", _IN_FILE
+    OPTION_DISABLED = "option_disabled", _IN_FILE
+    QUORUM_UNSAFE = "quorum_unsafe", _IN_FILE
+    CONFIG_NOTE = "config_note", _IN_FILE
+    KEY_EXPOSED = "key_exposed", "the cluster key is exposed: {problem}"
+    HOST_NOT_READY = "host_not_ready", "{daemon}: the daemon would wait for this to be resolved"
 
     # -- Any source
 
@@ -288,6 +306,14 @@ class Condition:
     def __hash__(self) -> int:
         return hash(self.code)
 
+    def export(self) -> dict[str, Any]:
+        """Return the `code`, the `text` and the `fields` as plain data, as `--json` shows them."""
+        fields: dict[str, object] = {}
+        for key, value in self.fields.items():
+            plain = [*value] if isinstance(value, tuple) else value
+            fields[key] = plain.export() if isinstance(plain, Condition) else plain
+        return {"code": self.code.value, "text": str(self), "fields": fields}
+
     def rename(self, show: Callable[[str], str]) -> "Condition":
         """Return a copy in which `show` has translated the names of members."""
         fields = self.fields.copy()
@@ -301,6 +327,31 @@ class Condition:
         return Condition(self.code, **fields)
 
 
+class Message(str):  # noqa: SLOT000  a subclass of str cannot have slots
+    """A condition's text, for interfaces that promise strings. It still has its condition."""
+
+    condition: Condition
+
+    def __new__(cls, condition: Condition) -> Self:
+        """Make the text."""
+        message = super().__new__(cls, condition)
+        message.condition = condition
+        return message
+
+    def __reduce__(self) -> tuple[type[Self], tuple[Condition]]:
+        return type(self), (self.condition,)
+
+
+def condition_of(text: str) -> Condition:
+    """Return the condition of a `Message`, or for a plain text one with the code `OTHER`."""
+    return text.condition if isinstance(text, Message) else Condition(Code.OTHER, detail=text)
+
+
 def explain(conditions: Iterable[object]) -> str:
     """Return the texts of several conditions as one sentence."""
     return "; ".join(map(str, conditions))
+
+
+def needs_root(problem: str) -> str:
+    """Tag an error that a daemon running as root would not have, for the reader of its `-t`."""
+    return f"{problem} {NEEDS_ROOT_TAG}"

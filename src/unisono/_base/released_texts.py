@@ -20,6 +20,17 @@ _PHRASES: Final = {
     "has no quorum": Code.NO_QUORUM,
     "that ais.state_id names": Code.WRONG_STATE,
     "no majority": Code.NO_MAJORITY,
+    "the cluster key is exposed": Code.KEY_EXPOSED,
+    "set twice": Code.SET_TWICE,
+    "did you mean": Code.NAME_MISSPELT,
+    "belongs in section": Code.KEY_MISPLACED,
+    "outside of any section": Code.KEY_MISPLACED,
+    "the value is ignored": Code.VALUE_IGNORED,
+    "duplicate value": Code.VALUE_DUPLICATE,
+    "until the name resolves": Code.NAME_UNRESOLVED,
+    "disabled because": Code.OPTION_DISABLED,
+    "two partitions": Code.QUORUM_UNSAFE,
+    "not in the nodelist": Code.NODE_UNLISTED,
 }
 """A text that has several of them gets the first."""
 
@@ -27,3 +38,11 @@ _PHRASES: Final = {
 def recognize(text: str) -> Code:
     """Return the code of a text, or `OTHER` if no tool treats it specially."""
     return next((code for phrase, code in _PHRASES.items() if phrase in text), Code.OTHER)
+
+
+def describe_unfenceable(vm: str) -> str:
+    """Return how a host's answer to `monitor` begins if it would refuse to fence a VM.
+
+    That answer has room only for text, so hosts still send these words.
+    """
+    return f"{vm} cannot be fenced: "

@@ -25,6 +25,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, Protocol, TypeAlias, TypeVar
 
+from unisono._base.conditions import Code, Condition
 from unisono._base.config.grammar import ConfigErrors
 from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.errors import AddressUnavailable, ConfigError, UnisonoError
@@ -160,11 +161,7 @@ class Daemon:
             self.instance = Instance(directory, self.name, pid_file_override)
             return start(self)
         except ConfigErrors as error:
-            hint = (
-                [f"{self.name}: the daemon would wait for this to be resolved"]
-                if error.is_temporary
-                else []
-            )
+            hint = [str(Condition(Code.HOST_NOT_READY, daemon=self.name))] * error.is_temporary
             return self._fail(self._config_status, "\n".join(error.errors + hint))
         except (AddressUnavailable, ConfigError, StartupError) as error:
             return self._fail(self.exit_status(error), f"{self.name}: {error}")

@@ -23,6 +23,7 @@ from unisono._daemon.scrape import MISSING_DEPENDENCY, PATH, serve_scrapes
 from unisono._os.command import EXIT_FAILED, CommandParser, printable, report_error
 from unisono._os.linux.listen_socket import Listener
 from unisono._os.linux.notify import Notifier
+from unisono.cli.host_services import FENCING, find_services
 from unisono.cli.target import Target, add_target, report_absence
 from unisono.engine.client.aio import node as aio
 from unisono.engine.client.daemon_status import read_status
@@ -63,7 +64,8 @@ def parser() -> CommandParser:
     parser.add_argument(
         "--fenced",
         action="store_true",
-        help="export the metrics of unisono-fenced instead of unisonod",
+        help="export the metrics of unisono-fenced instead of unisonod, as on a host that runs "
+        "neither unisonod nor a member",
     )
     parser.add_argument(
         "--listen",
@@ -86,6 +88,7 @@ def run(arguments: Sequence[str]) -> int:
     try:
         target = Target(options)
         listener = None if options.listen is None else Listener(options.listen)
+        options.fenced |= not target.needs_ring() and FENCING in find_services(target.instance)
         if not options.fenced:
             report_absence("metrics", target.url)
         if listener is None:

@@ -22,6 +22,7 @@ from unisono._os.command import (
     report_error,
 )
 from unisono.cli.devices import list_device_faults
+from unisono.cli.doctor.report import Report, State
 from unisono.cli.events import format_event, read_events, without_short_pauses
 from unisono.cli.health import (
     Names,
@@ -35,6 +36,7 @@ from unisono.cli.health import (
     is_unhealthy,
     rates,
 )
+from unisono.cli.host_services import check_services
 from unisono.cli.target import Reading, Target, add_target, report_absence
 from unisono.cli.watch.store_panel import HEALTHY, LABEL_WIDTH, format_panel, summarize_store
 from unisono.engine.client.sync.node import connect
@@ -55,7 +57,9 @@ def parser() -> CommandParser:
         "status",
         "Show the store's voters, lag, latency, quota, objects, clients, lock holders and waits, "
         "and the ring's nodes, quorum, links, incidents, groups and rates. This works for the "
-        "local daemon and for any member, even without a majority.",
+        "local daemon and for any member, even without a majority. It also shows the doctor's "
+        "verdict on this host's unisono-aisd and unisono-fenced, which decides the exit status if "
+        "there is nothing else.",
         {
             0: "no problem found",
             EXIT_FAILED: "the daemon or the member cannot be reached, or refuses the client",
@@ -236,16 +240,31 @@ def _add_rates(readings: Sequence[Reading]) -> Status | None:
     return last
 
 
+def _describe_service(name: str, report: Report) -> Iterator[str]:
+    rows = [("service", f"{name}: {report.state}")]
+    rows += [*(("PROBLEM", x.text) for x in report.findings), *(("note", x) for x in report.notes)]
+    return (f"{label:<{LABEL_WIDTH}}{printable(text)}" for label, text in rows)
+
+
+def _judge_service(report: Report) -> int:
+    if report.state in (State.DEGRADED, State.NOT_SERVING):
+        return EXIT_UNHEALTHY
+    return EXIT_FAILED if report.findings else 0
+
+
 def _show(target: Target, options: argparse.Namespace) -> int:
     readings = target.read_once(options.seconds if options.json else 0)
     result: dict[str, Any] = {}
     ring, exit_status = None, 0
-    if target.has_daemon():
+    services = {} if target.is_named else check_services(target.instance)
+    if services and not target.needs_ring():
+        lines, exit_status = [], max(map(_judge_service, services.values()))
+    elif target.has_daemon():
         try:
             ring = sample(target.instance, options.seconds)
             lines = [*describe(ring)]
         except UnisonoError as error:
-            if not (readings and readings[-1].store):
+            if not (services or (readings and readings[-1].store)):
                 if isinstance(error, ConnectionLost):
                     absence = f"; {readings[-1].error}" if readings else ""
                     raise ConnectionLost(target.explain(error) + absence) from error
@@ -266,6 +285,12 @@ def _show(target: Target, options: argparse.Namespace) -> int:
         lines = [*format_panel(panel, ROWS_SHOWN_MAX), "", *lines]
         if not (exit_status or panel.verdict == HEALTHY or target.is_optional(reading)):
             exit_status = EXIT_UNHEALTHY if reading.has_answer else EXIT_FAILED
+    for name, report in services.items():
+        problems = [each.text for each in report.findings]
+        codes = [each.code or each.cause for each in report.findings]
+        outline = {"state": report.state, "problems": problems, "codes": codes}
+        result.setdefault("services", {})[name] = outline
+        lines += [*([""] if lines else []), *_describe_service(name, report)]
     print(json.dumps({**(ring or {}), **result}, indent=2) if options.json else "\n".join(lines))
     return exit_status
 

@@ -8,6 +8,7 @@ import logging
 import os
 from contextlib import aclosing, suppress
 from glob import glob
+from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 from msgspec import msgpack
@@ -15,6 +16,7 @@ from msgspec import msgpack
 from unisono._base.errors import PermissionDenied, Unavailable, UnisonoError, UsageError
 from unisono._daemon.instance import Instance
 from unisono._os.command import report_error
+from unisono.cli.host_services import AIS, find_services
 from unisono.engine.client.discovery import is_listening, libqb_endpoint, stream_endpoint
 from unisono.engine.client.instance import find_instance
 from unisono.engine.commands.local_config import state_directory
@@ -60,12 +62,20 @@ def add_target(parser: argparse.ArgumentParser) -> None:
 def report_absence(command: str, url: Url) -> None:
     """Print the remedy if there is nothing to observe, ahead of what is said of the daemon.
 
-    On a node whose daemon is down, a new member is not the remedy.
+    On a host that runs another product, a new member is not the remedy, even if its daemon is down.
     """
     if absence := url.explain_absence():
-        is_node = glob("ringid_*", root_dir=state_directory())  # noqa: PTH207  it never raises
-        if not is_node or os.access(private_socket(), os.F_OK):
+        if not _runs_other_product(None) or os.access(private_socket(), os.F_OK):
             report_error(command, absence)
+
+
+def _is_node(instance: Path | None) -> bool:
+    """Return True if a ring's daemon has run here."""
+    return bool(glob("ringid_*", root_dir=instance or state_directory()))  # noqa: PTH207  it never raises
+
+
+def _runs_other_product(instance: Path | None) -> bool:
+    return _is_node(instance) or bool(find_services(instance))
 
 
 class Target:
@@ -105,9 +115,23 @@ class Target:
         has_crashed = os.access(Instance(self.instance).pid_file, os.F_OK)
         return has_crashed or not self.url.may_lack_daemon
 
+    def needs_ring(self) -> bool:
+        """Return False if this host runs only AIS or fencing, and does so without a unisonod."""
+        instance, services = self.instance, find_services(self.instance)
+        if self.has_member() or not services or is_listening(stream_endpoint(instance)):
+            return True
+        if is_listening(libqb_endpoint(instance, "cpg")):
+            return False  # Corosync
+        return AIS in services or _is_node(instance)
+
     def explain(self, error: object) -> str:
-        """Return the daemon's failure, and how to get a member if there is none either."""
-        if self.has_member() or self.url.explain_absence():  # see `report_absence`
+        """Return the daemon's failure, and how to get a member if nothing else runs here."""
+        if not self.needs_ring():
+            names = " and ".join(find_services(self.instance))
+            return f"this host runs only {names}, which `unisono status` shows"
+        if self.has_member() or _runs_other_product(self.instance):
+            return str(error)
+        if self.url.explain_absence():  # see `report_absence`
             return str(error)
         return f"{error}; there is no member either ({self.url.advise()})"
 

@@ -10,7 +10,7 @@ keys that are a stable interface.
 """
 
 from collections.abc import Sequence
-from typing import Literal, NotRequired, TypedDict
+from typing import Any, Literal, NotRequired, TypedDict
 
 from unisono._base.control import DiskWriteStatus, RecorderStatus
 from unisono._base.ids import NodeId
@@ -411,6 +411,8 @@ class SelfCheckStatus(TypedDict):
     """Why it could not be completed, or an empty string."""
     warnings: list[str]
     """The warnings about the configuration file."""
+    conditions: NotRequired[list[dict[str, Any]]]
+    """The same with their `code` and `fields`."""
 
 
 class AwaitedNode(TypedDict):

@@ -51,13 +51,7 @@ class StoreCondition:
 
 def report(condition: Condition) -> StoreCondition:
     """Return a condition in the form in which it leaves this process, and is decoded again."""
-    fields: dict[str, Any] = {}
-    for key, value in condition.fields.items():
-        if isinstance(value, Condition):
-            fields[key] = {"code": value.code.value, "fields": report(value).fields}
-        else:
-            fields[key] = [*value] if isinstance(value, tuple) else value
-    return StoreCondition(condition.code.value, str(condition), fields)
+    return StoreCondition(**condition.export())
 
 
 def read_texts(*texts: str) -> tuple[StoreCondition, ...]:

@@ -14,6 +14,7 @@ from pathlib import Path
 from socket import socket
 from typing import Any, Final, cast
 
+from unisono._base.conditions import Code, condition_of
 from unisono._base.errors import ConnectionLost
 from unisono._base.ids import SECOND, Credentials, NodeId, Pid
 from unisono._base.log_events import Level
@@ -60,6 +61,7 @@ class AisDaemons:
         """The parent of each node's state directory."""
         self.lines: list[str] = []
         """The log output of all daemons."""
+        self._internal_error = ""
 
     # -- daemons -----------------------------------------------------------------------------------
 
@@ -89,6 +91,8 @@ class AisDaemons:
         def log(level: Level, subsystem: str, text: str) -> None:
             if level != Level.DEBUG:
                 self.lines.append(f"{self._clock():.6f} node {node} {subsystem}: {text}")
+                if condition_of(text).code is Code.INTERNAL_ERROR:
+                    self._internal_error = self._internal_error or self.lines[-1]
 
         return log
 
@@ -156,8 +160,7 @@ class AisDaemons:
                 digests = shared.state.digests()
                 if states.setdefault(shared.position, digests) != digests:
                     return "AIS state has diverged between nodes that applied the same operations"
-        errors = (line for line in self.lines if "Internal error in the AIS services" in line)
-        return next(errors, "")
+        return self._internal_error
 
     async def close(self) -> None:
         """Kill all daemons and wait for their tasks to finish."""

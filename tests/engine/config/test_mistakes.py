@@ -5,6 +5,8 @@ import pytest
 from tests.engine.config.test_links import MULTIHOMED_HOST, link, pair
 from tests.engine.config.texts import HOST, RESOLVER, conf, errors_of, node, read
 from tests.support.cases import in_one_test
+from unisono._base.conditions import Code, condition_of
+from unisono._base.released_texts import recognize
 from unisono.engine.config import ConfigErrors, LoadedConfig, load
 
 ZLIB = "knet_compression_model: zlib"
@@ -90,3 +92,39 @@ def test_expected_votes_that_leave_out_the_device_warn(expected: int, count: int
     nodes = "".join(node(f"192.0.2.{n}", n) for n in (1, 2, 3))
     warnings = read(conf("", nodes, quorum)).warnings
     assert sum("less than the 4 votes" in line for line in warnings) == count
+
+
+TIE_BREAKER = "auto_tie_breaker: 1\nauto_tie_breaker_node"
+VOTEQUORUM = "quorum {{\nprovider: corosync_votequorum\n{}\n}}"
+
+
+@in_one_test(
+    ("totem", "more", "code"),
+    [
+        ("token: 3000\ntoken: 4000", "", Code.SET_TWICE),
+        ("tokn: 3000", "", Code.NAME_MISSPELT),
+        ("", "totm {\n}", Code.NAME_MISSPELT),
+        ("two_node: 1", "", Code.KEY_MISPLACED),
+        ("", "token: 3000", Code.KEY_MISPLACED),
+        ("ip_dscp: fast", "", Code.VALUE_IGNORED),
+        ("", VOTEQUORUM.format("two_node: 1\nauto_tie_breaker: 1"), Code.OPTION_DISABLED),
+        ("", VOTEQUORUM.format("last_man_standing: 1"), Code.QUORUM_UNSAFE),
+        (
+            "",
+            VOTEQUORUM.format(f"{TIE_BREAKER}: 9"),
+            Code.NODE_UNLISTED,
+        ),
+    ],
+)
+def test_mistake_has_the_code_that_its_text_in_the_last_release_gets(
+    totem: str, more: str, code: Code
+) -> None:
+    warnings = as_corosync(totem, more).warnings
+    assert code in [condition_of(each).code for each in warnings]
+    assert code in map(recognize, warnings)
+
+
+def test_words_in_the_file_do_not_choose_the_code() -> None:
+    warnings = as_corosync(more=VOTEQUORUM.format(f"{TIE_BREAKER}: set twice")).warnings
+    [warning] = [each for each in warnings if "set twice" in each]
+    assert condition_of(warning).code is Code.CONFIG_NOTE

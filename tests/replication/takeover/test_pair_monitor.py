@@ -175,7 +175,7 @@ def lose_peer(pair: Pair) -> None:
 def test_current_replica_is_not_called_stale_when_its_peers_node_returns() -> None:
     lose_peer(pair := Pair())
     pair.on_ring(3, 2)
-    assert "without a working replica" in pair.explain("node2", has_lost_data=False)
+    assert "without a working replica" in str(pair.explain("node2", has_lost_data=False))
 
 
 @pytest.fixture
@@ -237,7 +237,7 @@ async def test_status_warns_unless_a_source_of_fencing_answers(
     monkeypatch.setattr(sources, "TICK_SECONDS", 0.001)
 
     def warning() -> str:
-        return monitor._pair.find_weakness(configuration)
+        return str(monitor._pair.find_weakness(configuration) or "")
 
     async with asyncio.TaskGroup() as tasks:
         watching = tasks.create_task(monitor._watch_fencing())

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from enum import Enum
 from typing import Any, Final, NamedTuple
 
+from unisono._base.conditions import Code
 from unisono._base.config.grammar import Diagnostics, Location, printable
 from unisono._base.config.value_type import ValueType
 from unisono._base.ids import MS, SECOND
@@ -205,7 +206,7 @@ class Block:
         if name in self.given and not may_repeat:
             shown = None if row.is_secret else text
             reason = describe_repeat(self._locations[name], location, shown)
-            self.report.warning(location, f"{self.path}.{name}", reason)
+            self.report.warning(location, f"{self.path}.{name}", reason, Code.SET_TWICE)
         self.given[name], self._locations[name] = value, location
         self.all.append((name, text, location))
         return ""

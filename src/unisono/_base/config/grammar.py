@@ -12,6 +12,7 @@ never quoted in an error, because it may contain the cluster key.
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple, NoReturn
 
+from unisono._base.conditions import Code, Condition, Message
 from unisono._base.errors import ConfigError
 from unisono._base.limits import (
     CONFIG_BYTES_MAX,
@@ -318,9 +319,13 @@ class Diagnostics:
         self.errors.append(f"{location or self.file}: {subject}: {reason}")
         self._temporary_errors += is_temporary
 
-    def warning(self, location: Location | None, subject: str, reason: str) -> None:
+    def warning(
+        self, location: Location | None, subject: str, reason: str, code: Code = Code.CONFIG_NOTE
+    ) -> None:
         """Record a warning about `subject`, at `location` or for the whole file."""
-        self.add_warning_line(f"{location or self.file}: {subject}: {reason}")
+        place = str(location or self.file)
+        condition = Condition(code, location=place, subject=subject, problem=reason)
+        self.add_warning_line(Message(condition))
 
     def add_warning_line(self, line: str) -> None:
         """Record a preformatted warning, or only count it if the limit is reached."""

@@ -8,6 +8,7 @@ operator why the daemon is not serving.
 import asyncio
 import time
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -57,7 +58,7 @@ from unisono.ais.wire.versions import CLIENT_LEVELS, GROUP_PROTOCOL, Unsupported
 from unisono.engine.client.aio.node import connect
 from unisono.replication.host import Host
 from unisono.replication.keys import GroupKeys
-from unisono.replication.status import describe_cluster, report
+from unisono.replication.status import describe_cluster, hide_others, report
 
 AUDIT: Final = "AUDIT"
 """The log subsystem of audit records."""
@@ -72,6 +73,8 @@ RESTART_REQUIRED: Final = {
 """The settings that cannot be reloaded, with their names in error messages."""
 NEW_STATE_WARNING_NS: Final = 7 * 86_400 * SECOND
 """How long the status warns of a new state, unless `ais.state_id` confirms it."""
+_CUT_OFF: Final = Code.RING_LOST, Code.WRITES_STALLED
+"""The outages in which the replica may still believe in a view that has ended."""
 LogFunction = Callable[[Level, str, str], None]
 """A function that logs a message, given its level, subsystem and text."""
 
@@ -477,8 +480,10 @@ def describe_health(
     """
     driver = shared.driver if shared and not problem else None
     cluster = describe_cluster(driver) if driver else None
-    voters = [each for each in cluster.members if each.role == "voter"] if cluster else []
     reasons = [problem] if problem else [*shared.list_reasons()] if shared else []
+    if cluster and cluster.is_available and reasons and reasons[0].code in _CUT_OFF:
+        cluster = replace(cluster, members=hide_others(cluster.members, cluster.member))
+    voters = [each for each in cluster.members if each.role == "voter"] if cluster else []
     announcements = shared.state.daemons.announcements if shared and driver else {}
     origin = shared.state.origin if shared and driver else Origin()
     show = shared.driver.names.show if shared and shared.driver else str

@@ -14,7 +14,7 @@ from math import inf
 from pathlib import Path
 from typing import Final
 
-from unisono._base.conditions import Code, Condition, explain
+from unisono._base.conditions import Code, Condition, Message, explain
 from unisono._base.errors import CommitUnknown, CsError, UnisonoError
 from unisono._base.holds import FAILURE_DETECTION_SECONDS, default_lease
 from unisono._base.inline_calls import run_inline
@@ -495,7 +495,7 @@ class SharedState:
         if self._unannounced:
             self._unannounced.difference_update(state.connections)
         while self.state.faults:
-            text = f"Internal error in the AIS services: {self.state.faults.popleft()}"
+            text = Message(Condition(Code.INTERNAL_ERROR, error=self.state.faults.popleft()))
             if self._fault_limit.admit(Log(LogEvent.CLIENT_MALFORMED)) is not None:
                 self._log(Level.ERROR, text)
         if self.state.context.settings is not self._cluster_settings:

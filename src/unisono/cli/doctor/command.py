@@ -132,11 +132,12 @@ def run(arguments: Sequence[str]) -> int:
         target = Target(options)
     except UnisonoError as error:
         return report_error("doctor", printable(str(error)), as_json=options.json)
-    if not options.config:
-        report_absence("doctor", target.url)
     reading = next(reversed(target.read_once(PEER_REPORT_SECONDS)), None)
     store = reading.store if reading else None
     reports, saved = _check_all(target, reading, options.config, options.since)
+    services = (reports[each.name] for each in (AIS, FENCING) if each.name in reports)
+    if not options.config and all(each.state is State.NOT_CONFIGURED for each in services):
+        report_absence("doctor", target.url)
     is_ok = not any(report.findings for report in reports.values())
     if options.json:
         print(_format_json(reports, saved, store, is_ok=is_ok))
@@ -357,7 +358,8 @@ def _timeline(entries: Sequence[Entry]) -> Iterator[Moment]:
 def _format_text(
     reports: Mapping[str, Report], saved: Sequence[LastMinute], store: Overview | None
 ) -> Iterator[str]:
-    for name, report in reports.items():
+    used = {name: x for name, x in reports.items() if x.state is not State.NOT_CONFIGURED}
+    for name, report in (used or reports).items():
         yield f"{name:<15} {report.state}"
     yield ""
     if store:

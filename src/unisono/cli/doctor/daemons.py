@@ -8,6 +8,7 @@ answer from unisonod, and then rely on its configuration file instead.
 
 from __future__ import annotations
 
+import errno
 import os
 import pwd
 import re
@@ -19,6 +20,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
+from unisono._base.conditions import NEEDS_ROOT_TAG, Code, Condition, condition_of
 from unisono._base.errors import (
     ClusterError,
     ClusterTimeout,
@@ -51,6 +53,7 @@ from unisono.cli.doctor.unit_rules import (
     ring_unit,
     uses_sbd,
 )
+from unisono.cli.host_services import AIS_CONFIG_FILE
 from unisono.engine.client.daemon_status import check_ring_status, find_process, read_status
 from unisono.engine.client.discovery import connect_stream, libqb_endpoint, status_endpoint
 from unisono.engine.client.sync.node import connect
@@ -58,6 +61,7 @@ from unisono.engine.commands.local_config import configuration_file
 from unisono.engine.config.load import LoadedConfig, load
 from unisono.engine.node_setup import describe_setup, find_storage_problems
 from unisono.fencing.paths import FENCED_PID_FILES, FENCED_STATE_DIR, fenced_endpoint
+from unisono.replication.status import report as report_condition
 
 if TYPE_CHECKING:
     from unisono.engine.status import Status
@@ -73,8 +77,8 @@ HYPERVISOR_CHECK_SECONDS: Final = 30.0
 HYPERVISOR_POLL_SECONDS: Final = 0.05
 CHECK_TIMEOUT_SECONDS: Final = 60
 """Time limit for checking a configuration file, which may block on name resolution."""
-NON_ERROR_SUFFIXES: Final = (" (warning)", ": the daemon would wait for this to be resolved")
-"""Suffixes of the lines that a daemon's `-t` option prints and that are not errors."""
+WARNING_TAG: Final = " (warning)"
+"""Ends each line that a daemon's `-t` option prints and that is no error."""
 UNITS_DIRECTORY: Final = Path("/etc/systemd/system")
 VIRTD_PACKAGE: Final = Path("/var/lib/dpkg/info/fence-virtd.list")
 """Exists for as long as the package's configuration file does, even after `apt remove`."""
@@ -261,7 +265,7 @@ AIS: Final = Daemon(
     "unisono-aisd",
     "unisono-aisd",
     "-c",
-    lambda: Path("/etc/unisono-aisd.conf"),
+    lambda: AIS_CONFIG_FILE,
     ("/run/unisono-aisd/pid",),
     _examine_ais,
 )
@@ -345,15 +349,18 @@ def _has_run_in(daemon: Daemon, instance: Path) -> bool:
 
 def _check_start(daemon: Daemon, config: Path, instance: Path | None) -> list[Finding]:
     """Return the errors with which a daemon would fail to start."""
-    denials = ["Permission denied"]
+    denials = [os.strerror(errno.EACCES)]
     if instance is None and os.geteuid() != 0:  # the daemon would run as another user
-        denials += ["no write permission", "requires privileges", "` as root"]
-    errors = [
-        line.removeprefix(f"{daemon.name}: ") for line in check_file(daemon, config, instance)
-    ]
+        denials.append(NEEDS_ROOT_TAG)
+    lines = check_file(daemon, config, instance)
+    hint = str(Condition(Code.HOST_NOT_READY, daemon=daemon.name))
+    code = Code.HOST_NOT_READY if hint in lines else ""
+    errors = [line.removeprefix(f"{daemon.name}: ") for line in lines if line != hint]
     denied = [error for error in errors if any(denial in error for denial in denials)]
     remedy = "Fix this error, then start the daemon"
-    findings = [Finding(item, remedy, Cause.CANNOT_START) for item in errors if item not in denied]
+    findings = [
+        Finding(x, remedy, Cause.CANNOT_START, code=code) for x in errors if x not in denied
+    ]
     if denied:
         text = f"The configuration cannot be checked: {denied[0]}"
         findings.append(Finding(text, _NEEDS_PRIVILEGES, Cause.UNKNOWN))
@@ -378,7 +385,7 @@ def check_file(daemon: Daemon, config: Path, instance: Path | None) -> list[str]
         return [
             f"`{daemon.name} -t` timed out after {CHECK_TIMEOUT_SECONDS} s; check the name server"
         ]
-    lines = [line for line in result.stderr.splitlines() if not line.endswith(NON_ERROR_SUFFIXES)]
+    lines = [line for line in result.stderr.splitlines() if not line.endswith(WARNING_TAG)]
     return lines if result.returncode else []
 
 
@@ -445,11 +452,12 @@ def add_host_checks(report: Report, commands: Commands, config: Path, pid: int) 
     else:
         evidence = Evidence(_status_from_config(loaded), commands, 0)
         causes = list(_check_host(evidence, loaded))
-        mistakes = list(setup_rules.check_warnings(evidence, loaded.warnings))
+        warnings = (report_condition(condition_of(each)) for each in loaded.warnings)
+        mistakes = list(setup_rules.check_warnings(evidence, warnings))
     causes += process_rules.check_kernel(evidence)
     symptoms = list(report.findings)
     if any(item.cause is Cause.INTERFACE_DOWN for item in causes):
-        symptoms = [item for item in symptoms if "local addresses: " not in item.text]
+        symptoms = [item for item in symptoms if item.code != Code.HOST_NOT_READY]
     if pid:
         is_frozen = report.state is State.FROZEN
         found = list(process_rules.check_hang(evidence, pid)) if is_frozen else []

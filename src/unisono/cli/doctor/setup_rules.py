@@ -1,14 +1,17 @@
 """Rules for problems that have not disturbed the ring yet: files, votes and refused clients."""
 
 import errno
-import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
+from msgspec import convert
+
+from unisono._base.conditions import Code
 from unisono.cli.doctor.evidence import Evidence, times
 from unisono.cli.doctor.process_rules import describe_process, why_suspended
 from unisono.cli.doctor.report import Cause, Finding
 from unisono.engine.incidents import Kind
+from unisono.replication.status import StoreCondition, read_texts
 
 STORAGE_REMEDY: Final = "Check `df -h`, `df -i` and the mount options of that directory"
 SELF_CHECK_MS_MAX: Final = 2_500
@@ -42,11 +45,12 @@ _SELF_CHECKS: Final = {
         "Restart the daemons one at a time, or undo the change and run `unisono admin reload`",
     ),
 }
-_MISTAKE: Final = re.compile(
-    "set twice|did you mean|belongs in section|outside of any section|the value is ignored"
-    "|duplicate value|until the name resolves|disabled because|two partitions|not in the nodelist"
-)
-"""Matches the warnings which mean that the file does not do what its author intended."""
+_MISTAKES: Final = frozenset({
+    Code.SET_TWICE, Code.NAME_MISSPELT, Code.KEY_MISPLACED, Code.VALUE_IGNORED,
+    Code.VALUE_DUPLICATE, Code.NAME_UNRESOLVED, Code.NODE_UNLISTED, Code.OPTION_DISABLED,
+    Code.QUORUM_UNSAFE,
+})  # fmt: skip
+"""The warnings which mean that the file does not do what its author intended."""
 
 
 def check_files(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Finding]:
@@ -68,18 +72,20 @@ def check_files(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Fin
         text = f"It is not known whether this node could start again: {reason}"
         remedy = "Run `unisonod -t`, and check the disks, the name server and the daemon's limits"
         yield Finding(text, remedy, Cause.UNKNOWN, evidence.local)
-    yield from check_warnings(evidence, check["warnings"])
+    warnings = convert(check.get("conditions", ()), tuple[StoreCondition, ...])
+    yield from check_warnings(evidence, warnings or read_texts(*check["warnings"]))
 
 
-def check_warnings(evidence: Evidence, warnings: Iterable[str]) -> Iterator[Finding]:
+def check_warnings(evidence: Evidence, warnings: Iterable[StoreCondition]) -> Iterator[Finding]:
     """Report the warnings about the configuration that point to a mistake or an exposed key."""
     for warning in warnings:
-        if warning.startswith("the cluster key is exposed"):
+        if warning.code == Code.KEY_EXPOSED:
             remedy = "Make the file private to root. Whoever has read the key can join the cluster"
-            yield Finding(warning, remedy, Cause.CONFIG_WARNING, evidence.local)
-        elif _MISTAKE.search(warning):
+        elif warning.code in _MISTAKES:
             remedy = "Correct this on all nodes, then run `unisono admin reload`"
-            yield Finding(warning, remedy, Cause.CONFIG_WARNING, evidence.local)
+        else:
+            continue
+        yield Finding(warning.text, remedy, Cause.CONFIG_WARNING, evidence.local, code=warning.code)
 
 
 def check_votes(evidence: Evidence) -> Iterator[Finding]:

@@ -97,14 +97,19 @@ def _take_sample(store: Overview) -> dict[str, float | None]:
     return sample | {each.label: round(100 * each.share, 1) for each in list_resources(store)}
 
 
+def _is_cut_off(store: Overview) -> bool:
+    return any(each.code == Code.DAEMON_LOST for each in store.reasons)
+
+
 def _list_facts(store: Overview) -> Iterator[tuple[str, str]]:
     states = [each.state for each in store.members if each.role == "voter"]
     total = max(store.size, len(states))
-    if unknown := states.count("unknown"):
-        yield "voters", f"{unknown} of {total} unknown, because this member cannot see them"
+    if "unknown" in states or _is_cut_off(store):
+        yield "voters", f"{total}, whose state this member cannot see"
+        yield "primary", "unknown"
     else:
         yield "voters", f"{states.count('present')} of {total} present"
-    yield "primary", "unknown" if store.age_seconds != 0 and unknown else store.primary or "none"
+        yield "primary", store.primary or "none"
     for label, each in ("reads", store.read_latency), ("writes", store.write_latency):
         yield (
             label,
@@ -135,8 +140,7 @@ def _format_latency(latency: Latency) -> str:
 
 
 def _list_members(store: Overview) -> Table:
-    is_cut_off = any(each.code == Code.DAEMON_LOST for each in store.reasons)
-    own = {store.member: "no daemon"} if is_cut_off else {}
+    own = {store.member: "no daemon"} if _is_cut_off(store) else {}
     rows: list[tuple[str, ...]] = [
         (
             x.name,

@@ -14,6 +14,7 @@ from collections.abc import Iterable
 from dataclasses import fields
 from typing import Any, Final, TypeVar
 
+from unisono._base.conditions import Code
 from unisono._base.config.directive import STRING, Directive, KeyValue, Status, describe_repeat
 from unisono._base.config.grammar import (
     NAME_BYTES,
@@ -94,7 +95,7 @@ class KeyMap:
         the move still starts. Otherwise it is an error.
         """
         if self.as_corosync:
-            block.warning(name, f"{reason}; the value is ignored")
+            block.warning(name, f"{reason}; the value is ignored", Code.VALUE_IGNORED)
             block.explicit.pop(name, None)
         else:
             block.error(name, reason)
@@ -227,10 +228,10 @@ class Block:
         subject = f"{self.path}.{name}" if name else self.path
         self.report.error(self.location_of(name), subject, reason, is_temporary=is_temporary)
 
-    def warning(self, name: str, reason: str) -> None:
+    def warning(self, name: str, reason: str, code: Code = Code.CONFIG_NOTE) -> None:
         """Report a warning for a key, or for the whole section if `name` is empty."""
         self.report.warning(
-            self.location_of(name), f"{self.path}.{name}" if name else self.path, reason
+            self.location_of(name), f"{self.path}.{name}" if name else self.path, reason, code
         )
 
 
@@ -309,7 +310,8 @@ class RepeatedKeys:
                 row = find(entry.path, entry.key)
                 value = None if row is None or row.is_secret else entry.value
                 reason = describe_repeat(earlier.location, entry.location, value)
-                self._report.warning(entry.location, f"{entry.path}.{printable(entry.key)}", reason)
+                subject = f"{entry.path}.{printable(entry.key)}"
+                self._report.warning(entry.location, subject, reason, Code.SET_TWICE)
 
 
 def _merged_name(section: Section, block: Block) -> str:
@@ -408,6 +410,7 @@ def _ignore_value(block: Block, entry: Entry, row: Directive) -> None:
         entry.key,
         f"found {printable(entry.value)}; allowed: {row.allowed}{comment}; the value is ignored, "
         f"as in Corosync, so {row.if_invalid}",
+        Code.VALUE_IGNORED,
     )
 
 
@@ -449,16 +452,16 @@ def _store_unknown_section(section: Section, keys: KeyMap, reported: set[str]) -
     report, path = keys.report, section.path
     for entry in section.entries:
         if not path:
-            report.warning(
-                entry.location, printable(entry.key), "key outside of any section is ignored"
-            )
+            reason = "key outside of any section is ignored"
+            report.warning(entry.location, printable(entry.key), reason, Code.KEY_MISPLACED)
         if entry.key != _MISPLACED_SECRET:
             keys.unknown[f"{path}.{entry.key}" if path else entry.key] = entry.value
     labels = path.split(".")
     if path and not any(".".join(labels[:count]) in reported for count in range(1, len(labels))):
         reported.add(path)
         hint = "" if report.is_full else suggest_name(path, SECTIONS)
-        report.warning(section.location, printable(path), f"unknown section is ignored{hint}")
+        code = Code.NAME_MISSPELT if hint else Code.CONFIG_NOTE
+        report.warning(section.location, printable(path), f"unknown section is ignored{hint}", code)
 
 
 def _report_unknown_key(entry: Entry, report: Diagnostics) -> None:
@@ -466,10 +469,13 @@ def _report_unknown_key(entry: Entry, report: Diagnostics) -> None:
     if row.is_strict:
         report.error(entry.location, subject, f"unknown key; allowed: {', '.join(row.keys)}")
         return
-    hint = (
-        "" if report.is_full else _suggest_section(entry.key) or suggest_name(entry.key, row.keys)
-    )
-    report.warning(entry.location, subject, f"unknown key is ignored{hint}")
+    code, hint = Code.CONFIG_NOTE, ""
+    if not report.is_full:
+        if hint := _suggest_section(entry.key):
+            code = Code.KEY_MISPLACED
+        elif hint := suggest_name(entry.key, row.keys):
+            code = Code.NAME_MISSPELT
+    report.warning(entry.location, subject, f"unknown key is ignored{hint}", code)
 
 
 def _suggest_section(name: str) -> str:

@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from itertools import takewhile
 from typing import Final
 
+from unisono._base.conditions import Code
 from unisono._base.config.directive import U32_MAX
 from unisono._base.config.grammar import Diagnostics, parse, printable
 from unisono._base.ids import NodeId
@@ -321,7 +322,7 @@ def _device_votes(keys: KeyMap, nodes: tuple[NodeSettings, ...], node_votes: int
                 f"{expected} is less than the {node_votes + votes} votes of the nodes and the "
                 "device, so two partitions could be quorate; raise it"
             )
-            quorum.warning("expected_votes", reason)
+            quorum.warning("expected_votes", reason, Code.QUORUM_UNSAFE)
         return votes
     if expected:
         device.error("votes", "required if quorum.expected_votes is set")
@@ -345,13 +346,14 @@ def _two_node(quorum: Block, nodes: int) -> tuple[bool, bool]:
     two_node = quorum.is_enabled("two_node")
     if two_node and quorum.is_enabled("auto_tie_breaker"):
         two_node = False
-        quorum.warning("two_node", "disabled because quorum.auto_tie_breaker is enabled")
+        reason = "disabled because quorum.auto_tie_breaker is enabled"
+        quorum.warning("two_node", reason, Code.OPTION_DISABLED)
     wait_for_all = quorum.is_enabled("wait_for_all") if quorum.has("wait_for_all") else two_node
     if two_node and nodes > _TWO_NODES:
         two_node = False
         remedy = ", and set wait_for_all: 1 to keep waiting for all nodes" if wait_for_all else ""
         reason = f"because the nodelist has {nodes} nodes; remove the line{remedy}"
-        quorum.warning("two_node", f"disabled {reason}")
+        quorum.warning("two_node", f"disabled {reason}", Code.OPTION_DISABLED)
     return two_node, wait_for_all
 
 
@@ -366,11 +368,11 @@ def _last_man_standing(
             f"because node {weighted_node.node_id} has {weighted_node.votes} votes (maximum 1 per "
             "node)"
         )
-        quorum.warning("last_man_standing", f"disabled {reason}")
+        quorum.warning("last_man_standing", f"disabled {reason}", Code.OPTION_DISABLED)
         return False
     if not wait_for_all:
         reason = "two partitions can be quorate at the same time; set quorum.wait_for_all: 1"
-        quorum.warning("last_man_standing", f"without wait_for_all, {reason}")
+        quorum.warning("last_man_standing", f"without wait_for_all, {reason}", Code.QUORUM_UNSAFE)
     return True
 
 
@@ -394,7 +396,7 @@ def _auto_tie_breaker(quorum: Block, node_votes: int, *, wait_for_all: bool) -> 
         )
         quorum.error("auto_tie_breaker", reason)
     else:
-        quorum.warning("auto_tie_breaker", f"disabled because {problem}")
+        quorum.warning("auto_tie_breaker", f"disabled because {problem}", Code.OPTION_DISABLED)
     return False
 
 
@@ -418,7 +420,7 @@ def _tie_breaker_nodes(quorum: Block, nodes: tuple[NodeSettings, ...]) -> str | 
     known = {node.node_id for node in nodes}
     if unknown_ids := [str(node) for node in node_ids if node not in known]:
         reason = f"refers to nodes that are not in the nodelist: {', '.join(unknown_ids)}"
-        quorum.warning("auto_tie_breaker_node", reason)
+        quorum.warning("auto_tie_breaker_node", reason, Code.NODE_UNLISTED)
     return node_ids
 
 

@@ -12,6 +12,7 @@ Compare put_nodelist_members_to_config in Corosync's exec/totemconfig.c.
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final, NamedTuple
 
+from unisono._base.conditions import Code
 from unisono._base.config.directive import U32_MAX
 from unisono._base.config.grammar import join_truncated, printable
 from unisono._base.ids import NodeId
@@ -192,7 +193,8 @@ def _resolve(candidate: Candidate, links: list[int], ip_version: str, resolver: 
         key, configured = f"ring{link}_addr", candidate.configured_address(link)
         problem = f"cannot resolve {printable(configured)} with ip_version {ip_version}"
         if is_host_name(configured) and candidate.is_resolved:
-            candidate.block.warning(key, f"{problem}; link {link} is down until the name resolves")
+            reason = f"{problem}; link {link} is down until the name resolves"
+            candidate.block.warning(key, reason, Code.NAME_UNRESOLVED)
         else:
             reason = f"{problem}; expected an IP address or a resolvable host name"
             candidate.block.error(key, reason, is_temporary=is_host_name(configured))
@@ -507,9 +509,8 @@ def _check_duplicates(candidates: list[Candidate]) -> None:
         for key, text in [*addresses, ("name", candidate.block.text("name"))]:
             if text and (key, text) in seen_values:
                 first = seen_values[key, text].block.location_of(key)
-                candidate.block.warning(
-                    key, f"duplicate value {printable(text)} (first used at {first})"
-                )
+                reason = f"duplicate value {printable(text)} (first used at {first})"
+                candidate.block.warning(key, reason, Code.VALUE_DUPLICATE)
             seen_values.setdefault((key, text), candidate)
 
 

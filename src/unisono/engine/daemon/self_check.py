@@ -13,6 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from unisono._base.conditions import condition_of
 from unisono._base.config.grammar import ConfigErrors
 from unisono._base.errors import UnisonoError
 from unisono._daemon.instance import Instance
@@ -95,7 +96,8 @@ class SelfCheck:
             "age_ms": int(1_000 * (self._loop.time() - (self._started_at or 0))),
             "is_pending": self._is_pending,
             "error": self._error,
-            "warnings": self._warnings,
+            "warnings": [*map(str, self._warnings)],
+            "conditions": [condition_of(each).export() for each in self._warnings],
         }
 
     def close(self) -> None:

@@ -21,6 +21,7 @@ from itertools import takewhile
 from pathlib import Path
 from typing import Final, NamedTuple, TypeAlias
 
+from unisono._base.conditions import Code, Condition, Message
 from unisono._base.config.grammar import ConfigErrors
 from unisono._base.errors import UnisonoError
 from unisono._base.ids import NodeId
@@ -192,7 +193,7 @@ class ConfigReloader:
             self._warned = result.loaded.warnings
             for warning in self._warned:
                 if warning not in known:
-                    self._warn(warning)
+                    self._warn(str(warning))  # a `Message` cannot be serialised
         is_refused = result.loaded is not None and changes is None
         for effect in requests:
             self._on_result(
@@ -386,7 +387,7 @@ def restrict_authkey(loaded: LoadedConfig, config_file: Path, *, dry_run: bool) 
 
     mode = restrict_key_file(path, dry_run=dry_run)
     if problem := explain_distrust(path, Role.SECRET):  # some file systems ignore chmod
-        warning = f"the cluster key is exposed: {problem}"
+        warning: str = Message(Condition(Code.KEY_EXPOSED, problem=problem))
     else:
         warning = (
             f"made {path} private (found mode {mode or 0:04o}); replace the cluster key if "

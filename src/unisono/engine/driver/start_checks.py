@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from unisono._base.conditions import needs_root
 from unisono._base.config.grammar import ConfigErrors
 from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.text import format_command
@@ -78,7 +79,9 @@ def _find_port_errors(settings: Settings) -> Iterator[str]:
         if not address:  # the name of this link does not resolve yet
             continue
         if needs_privileges(port):
-            yield f"port {port} requires privileges; choose a mcastport of 1026 or higher"
+            yield needs_root(
+                f"port {port} requires privileges; choose a mcastport of 1026 or higher"
+            )
         # multicast ports can be shared
         elif transport.kind != UDP and is_port_taken(address, port):
             yield (
@@ -99,7 +102,8 @@ def _check_directory(path: Path) -> str:
     if not path.parent.is_dir():
         return f"does not exist; run `{format_command('mkdir -p', path)}`"
     command = format_command("mkdir", path)
-    return "" if _is_writable(path.parent) else f"does not exist; run `{command}` as root"
+    problem = needs_root(f"does not exist; run `{command}` as root")
+    return "" if _is_writable(path.parent) else problem
 
 
 def _check_file(path: Path) -> str:
@@ -118,4 +122,4 @@ def _is_writable(directory: Path) -> bool:
 def _permission_error(path: Path) -> str:
     if os.statvfs(path).f_flag & os.ST_RDONLY:
         return "the file system is read-only"
-    return f"uid {os.geteuid()} has no write permission for {path}"
+    return needs_root(f"uid {os.geteuid()} has no write permission for {path}")

@@ -13,6 +13,7 @@ from collections.abc import Iterator, Sequence
 from copy import copy
 from typing import Final, NamedTuple, Self
 
+from unisono._base.released_texts import describe_unfenceable
 from unisono._base.text import format_command
 from unisono.fencing.agent.exchange import AUTH_FAILED
 from unisono.fencing.agent.main import read_key
@@ -311,7 +312,7 @@ def _check_vms(
         monitor = hosts.send(DEVSTATUS, target, known.host)
         if monitor.result != SUCCESS and (reason := monitor.explanation or monitor.failure_reason):
             yield Stage("machine", False, reason, ("Run `unisono doctor` on the hosts",))
-        elif monitor.explanation.startswith(f"{known.name} cannot be fenced"):
+        elif monitor.explanation.startswith(describe_unfenceable(known.name)):
             yield Stage("machine", True, monitor.explanation, is_warning=True)
         else:
             yield Stage("machine", True, f"{target} can be fenced and is {state}")

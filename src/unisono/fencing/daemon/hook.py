@@ -311,12 +311,14 @@ class HookMonitor:
             if self.active_version():
                 return
             version = self._version()
-            problem = await self._find_problem(version)
+            cause = problem = await self._find_problem(version)
+            if not cause:
+                cause, problem = await self._test_hypervisors()
             if not problem and version == self._released:
                 problem = BEING_REMOVED
             self._verified = None if problem else version
-            self._is_untested &= UNREACHABLE in problem
-            if problem.endswith(NOT_CALLED) and is_local(self.backends):
+            self._is_untested &= cause == UNREACHABLE
+            if cause == NOT_CALLED and is_local(self.backends):
                 reload_libvirt()  # it ignores the signal while it is starting
             if problem != self.problem:
                 self._log(f"the libvirt hook is {'inactive: ' + problem if problem else 'active'}")
@@ -338,23 +340,33 @@ class HookMonitor:
                 await self._files.run(delete_durably, self._unused)
         except (OSError, TooManyCalls) as reason:
             return f"cannot delete {self._unused}: {str(reason) or 'timed out'}"
+        return ""
+
+    async def _test_hypervisors(self) -> tuple[str, str]:
+        """Return why a hypervisor has failed the test, alone and with details, or two ""."""
         for _, uri in self.backends:
             try:
                 async with asyncio.timeout(PROBE_SECONDS_MAX):
-                    if problem := await self._calls.run(_probe, uri, lambda: self.refused_probes):
-                        return f"{uri}: {problem}"
+                    if cause := await self._calls.run(_probe, uri, lambda: self.refused_probes):
+                        return cause, f"{uri}: {cause}"
             except (TimeoutError, TooManyCalls):
-                return f"{uri}: {UNREACHABLE}"
-        return ""
+                return UNREACHABLE, f"{uri}: {UNREACHABLE}"
+            except ConnectionError as error:
+                return UNREACHABLE, f"{uri}: {UNREACHABLE} ({error})"
+        return "", ""
 
 
 def _probe(uri: str, count_refusals: Callable[[], int]) -> str:
-    """Return "" if this daemon's hook refuses the test VM, or else the reason. This blocks."""
+    """Return "" if this daemon's hook refuses the test VM, or else the reason. This blocks.
+
+    Raises:
+        ConnectionError: If libvirtd cannot be reached.
+    """
     libvirt = load_libvirt()
     try:
         connection = libvirt.open(uri or None)
     except libvirt.libvirtError as error:
-        return f"{UNREACHABLE} ({error})"
+        raise ConnectionError(str(error)) from error
     flags = libvirt.VIR_DOMAIN_START_PAUSED | libvirt.VIR_DOMAIN_START_AUTODESTROY
     errors = []
     try:

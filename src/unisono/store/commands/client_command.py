@@ -16,6 +16,7 @@ from unisono._base.errors import (
     UnisonoError,
     UsageError,
 )
+from unisono._base.released_texts import recognize
 from unisono._os.command import EXIT_USAGE, add_instance, between, printable, report_error
 from unisono.engine.client.instance import INSTANCE_VARIABLE
 from unisono.store.client.url import (
@@ -151,7 +152,8 @@ def find_outage(client: "Cluster | BlockingCluster", error: Exception) -> "Store
     text = channel.explain() or f"{channel.target.address}: no majority has confirmed the request"
     if channel.status.lacks_majority:
         return StoreWait("majority", text, code=Code.NO_MAJORITY.value)
-    return StoreWait("sync", text, code=Code.OTHER.value)
+    # The frame with this text still has the layout of release 0.6.0.
+    return StoreWait("sync", text, code=recognize(channel.status.problem).value)
 
 
 @contextmanager

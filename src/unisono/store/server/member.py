@@ -478,9 +478,10 @@ class Member:
             reasons = (Condition(Code.FAILED, error=str(self.error)),)
         if not reasons and self._is_lone_voter:
             return (Condition(Code.LONE_VOTER, size=self.settings.voters),)
-        if reasons and self._sealed_group and (advice := self._sealed_group.explain_strangers()):
-            return *reasons, advice
-        return reasons
+        if not reasons or reasons[0].code is Code.DAEMON_LOST:  # it then knows nothing of strangers
+            return reasons
+        advice = self._sealed_group.explain_strangers() if self._sealed_group else None
+        return (*reasons, advice) if advice else reasons
 
     def explain_unavailability(self) -> str:
         """Return `list_reasons` as text."""
