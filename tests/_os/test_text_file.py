@@ -3,6 +3,7 @@
 import os
 import subprocess
 from collections.abc import Callable
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +20,9 @@ from unisono.engine.commands import cmapctl
 from unisono.engine.driver.config_reloader import read_configuration
 from unisono.fencing.daemon import config_file
 from unisono.replication.takeover.sources import read_fence_agents
+from unisono.store.client.url import format_url, resolve_url
+from unisono.store.server.certificates import Authority, name_credentials
+from unisono.store.wire.tls import load_credentials, read_expiry
 
 RING = """totem {
 version: 2
@@ -134,6 +138,25 @@ def test_key_in_hexadecimal_may_be_saved_by_notepad(tmp_path: Path) -> None:
     write_key_file(tmp_path / "clean", b"ab" * 32, replace=False)
     write_key_file(tmp_path / "saved", f"{'ab' * 32}\r\n".encode("utf-8-sig"), replace=False)
     assert read_cluster_key(tmp_path / "saved") == read_cluster_key(tmp_path / "clean")
+
+
+def test_credentials_may_be_saved_by_notepad_and_a_huge_file_is_not_read(tmp_path: Path) -> None:
+    expires = datetime(2040, 1, 1, tzinfo=UTC)
+    text = Authority(bytes(128)).issue_client("web", expires).decode().replace("\n", "\r\n")
+    (path := tmp_path / "web.pem").touch(0o600)
+    path.write_bytes(text.encode("utf-8-sig"))
+    load_credentials(path)
+    assert read_expiry(path) == expires.timestamp()
+    assert name_credentials(path, "web").startswith("web:")
+    os.truncate(path, 2**40)
+    assert read_expiry(path) == expires.timestamp()
+    with pytest.raises(UnisonoError, match="not a credentials file"):
+        load_credentials(path)
+
+
+def test_path_that_is_not_utf_8_survives_in_a_url() -> None:
+    address = "unix:/run/caf\udce9 1/socket"
+    assert resolve_url(format_url([address]), {}).addresses == (address,)
 
 
 def test_shell_reads_each_word_of_a_suggested_command_as_it_was() -> None:

@@ -158,7 +158,8 @@ def _explain(group: str, word: str | None) -> int:
         hint = f"did you mean `{format_command('unisono admin', word)}`?"
     elif matches := get_close_matches(word, names, n=1):
         name = names[matches[0]]
-        hint = f"did you mean `unisono {name}{'' if COMMANDS[name].module else ' --help'}`?"
+        words = name.split() + ([] if COMMANDS[name].module else ["--help"])
+        hint = f"did you mean `{format_command('unisono', *words)}`?"
     print(f"{program}: unknown command {word!r}; {hint}", file=sys.stderr)
     return EXIT_USAGE
 

@@ -11,8 +11,6 @@ from glob import glob
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
-from msgspec import msgpack
-
 from unisono._base.errors import PermissionDenied, Unavailable, UnisonoError, UsageError
 from unisono._daemon.instance import Instance
 from unisono._os.command import report_error
@@ -24,6 +22,7 @@ from unisono.store.client.url import DefaultTimeout, Url, private_socket
 from unisono.store.commands import client_command
 from unisono.store.server.admin.overview import Overview, decode_overview
 from unisono.store.wire.addresses import UNIX, is_tcp
+from unisono.store.wire.plain_values import decode_unchecked
 
 if TYPE_CHECKING:
     from unisono.engine.status import Status
@@ -170,7 +169,8 @@ class Target:
         if needs_ring:
             with suppress(UnisonoError):  # it is Corosync's, or its daemon is lost
                 arguments = "admin", "", "ring", (diagnosis,)
-                ring = msgpack.decode(await session.read(*arguments, timeout=RING_TIMEOUT_SECONDS))
+                reply = await session.read(*arguments, timeout=RING_TIMEOUT_SECONDS)
+                ring = decode_unchecked(reply)
         return Reading(store, cast("Status | None", ring))
 
     def read_once(self, pause: float = 0.0) -> list[Reading]:

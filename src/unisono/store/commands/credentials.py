@@ -24,6 +24,7 @@ from unisono._os.linux.key_file import choose_key, read_cluster_key
 from unisono.store.commands.member.command import VARIABLE_PREFIX
 from unisono.store.server.certificates import Authority, check_client_name, read_permissions
 from unisono.store.wire.permissions import LEVELS, READ_WRITE, Permissions
+from unisono.store.wire.tls import read_credentials
 
 DAYS_DEFAULT: Final = 365
 DAYS_MAX: Final = 36_500
@@ -98,7 +99,7 @@ def _choose_permissions(options: argparse.Namespace, path: Path) -> Permissions:
     former = READ_WRITE
     if options.force and options.output != "-" and path.is_file():
         with suppress(OSError, ValueError):
-            former = read_permissions(path.read_bytes())
+            former = read_permissions(read_credentials(path))
     if former != READ_WRITE:
         raise ConfigError(
             f"the holder of {path} may {former.describe()}: repeat --read, --write or --admin, or "

@@ -18,8 +18,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from unisono._base.errors import ConfigError, UsageError
-from unisono._base.limits import MIB
 from unisono.store.wire.permissions import READ_WRITE, SINGLE_USE_URI, Permissions, parse_uris
+from unisono.store.wire.tls import read_credentials
 
 NAME_CHARS_MAX: Final = 64
 """The upper bound of a common name in RFC 5280."""
@@ -117,8 +117,7 @@ class Authority:
 def name_credentials(path: Path, expected: str) -> str:
     """Return the `name_serial` of a file, which must be for `expected`. Raises ConfigError."""
     try:
-        with path.open("rb") as file:  # credentials have a few kilobytes
-            certificate = x509.load_pem_x509_certificate(file.read(MIB))
+        certificate = x509.load_pem_x509_certificate(read_credentials(path))
     except OSError as error:
         raise ConfigError(f"cannot read {path}: {error.strerror}") from error
     except ValueError:

@@ -150,7 +150,7 @@ class Keyring(GroupKeys):
             with suppress(ConfigError, OSError, RuntimeError):
                 key = await asyncio.to_thread(read_cluster_key, path)
         configured = self.identify(key) if key else ""
-        file = str(self.file or "").encode(errors="replace").decode()
+        file = str(self.file or "").encode(errors="backslashreplace").decode()
         users = self.list_users()
         return msgpack.encode(KeyReport(name, self.fingerprints, configured, file, users))
 

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from unisono._base.errors import ConfigError, PermissionDenied, UsageError
-from unisono._base.limits import KIB
+from unisono._base.limits import KIB, MIB
 from unisono._os.portable import SEND_FLAGS
 from unisono._os.trusted_path import (
     Role,
@@ -45,6 +45,7 @@ RECORD_BYTES_MAX: Final = 16 * KIB
 WRITE_BYTES: Final = 64 * KIB
 _SIMPLE_HELLO_BYTES_MAX: Final = 4 * KIB
 """Twice the size of a ClientHello with a post-quantum key share."""
+CREDENTIALS_BYTES_MAX: Final = MIB
 _VALIDITY: Final = re.compile(rb"\x17\x0d\d{12}Z(?:\x17\x0d(\d{12}Z)|\x18\x0f)")
 """Two times in DER. The second one is captured if it is before 2050 (RFC 5280, section 4.1.2.5)."""
 
@@ -271,8 +272,8 @@ def read_expiry(path: Path) -> float:
     The ssl module does not decode a client's own certificate, and clients do not load cryptography.
     """
     with suppress(OSError, ValueError):
-        body = path.read_bytes().partition(b"-----BEGIN CERTIFICATE-----")[2].partition(b"-")[0]
-        certificate = base64.b64decode(body)
+        rest = read_credentials(path).partition(b"-----BEGIN CERTIFICATE-----")[2]
+        certificate = base64.b64decode(rest.partition(b"-")[0])
         match = _VALIDITY.search(certificate)
         if match and match[1] and SINGLE_USE_URI.encode() not in certificate:
             return datetime.fromisoformat(
@@ -281,8 +282,16 @@ def read_expiry(path: Path) -> float:
     return inf
 
 
+def read_credentials(path: Path) -> bytes:
+    """Return as much of a file as credentials can take. Raises OSError. This blocks."""
+    with path.open("rb") as file:
+        return file.read(CREDENTIALS_BYTES_MAX)
+
+
 def _check_credentials(path: Path) -> None:
     check_path(path, Role.FILE, on_behalf=True)
+    if path.stat().st_size > CREDENTIALS_BYTES_MAX:  # OpenSSL would search all of it
+        raise ssl.SSLError
     if path.stat().st_mode & stat.S_IROTH and (problem := explain_distrust(path, Role.SECRET)):
         parents = {*path.absolute().parents, *path.resolve().parents}
         if all(each.stat().st_mode & stat.S_IXOTH for each in parents) and not is_read_only(path):

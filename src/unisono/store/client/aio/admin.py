@@ -25,6 +25,7 @@ from unisono._os.callbacks import guard_observer
 from unisono.store.client.aio.locks import break_lock, list_locks
 from unisono.store.client.fences import seconds_left
 from unisono.store.wire.addresses import UNIX
+from unisono.store.wire.plain_values import decode_unchecked
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -98,7 +99,7 @@ class Admin:
         if self._route.node and (self._route.session.is_closed or await self._route.reach_daemon()):
             return await self._node.status(diagnosis=diagnosis)
         reply = await self._route.session.read("admin", "", "ring", (diagnosis,))
-        return msgpack.decode(reply, type=dict[str, Any])
+        return dict(decode_unchecked(reply))
 
     async def metrics(self) -> str:
         """Return the metrics of the ring and the store in the Prometheus text format.

@@ -11,6 +11,7 @@ from unisono._base.errors import ClusterTimeout, PermissionDenied, Unavailable
 from unisono.replication.admin import REQUESTS, describe_call, parse_request
 from unisono.store.server.admin.live import caller
 from unisono.store.server.queries import Need, Query, answers
+from unisono.store.wire.plain_values import encode
 
 
 @answers("admin", "store", needs=Need.ANYONE, needs_majority=False)
@@ -47,4 +48,4 @@ async def _describe_ring(query: Query, diagnosis: object) -> bytes:
     if not query.may_read(""):  # the names of groups may reveal other clients' work
         hidden = len(status.get("groups", ())) + status.get("groups_left_out", 0)
         status = status | {"groups": {}, "groups_held": [], "groups_left_out": hidden}
-    return msgpack.encode(status)
+    return encode(status)  # it has paths, which need not be UTF-8
