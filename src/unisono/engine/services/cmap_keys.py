@@ -520,11 +520,13 @@ class Trackers:
     the newest first among equals. See icmap_notify and icmap_track_add in Corosync's exec/icmap.c.
     """
 
-    __slots__ = ("_by_handle", "_handles", "_read", "_snapshot")
+    __slots__ = ("_by_client", "_by_handle", "_handles", "_per_user", "_read", "_snapshot")
 
     def __init__(self, read: MapReader) -> None:
         self._read = read
         self._by_handle: dict[int, Tracker] = {}
+        self._by_client: dict[CmapClient, dict[Tracker, int]] = {}
+        self._per_user = Counter[int]()
         self._handles = count(1)
         self._snapshot: dict[str, tuple[int, bytes]] = {}
         """The snapshot taken at the last notification. It is maintained only while there are
@@ -536,33 +538,38 @@ class Trackers:
 
     def handles_of(self, client: CmapClient) -> list[int]:
         """Return the handles of a client's trackers."""
-        return [handle for handle, tracker in self._by_handle.items() if tracker.client is client]
+        return [*self._by_client.get(client, {}).values()]
 
     def is_full(self, client: CmapClient, *, extra: int) -> bool:
         """Return True if the client or its user has reached the tracker limit.
 
         The client's limit is raised by `extra`, and the user's in proportion.
         """
-        uid = client.credentials.uid
-        of_user = sum(tracker.client.credentials.uid == uid for tracker in self._by_handle.values())
-        of_client = len(self.handles_of(client))
+        of_user = self._per_user[client.credentials.uid]
+        of_client = len(self._by_client.get(client, ()))
         client_max = CMAP_TRACKERS_PER_CLIENT_MAX + extra
         user_max = CMAP_TRACKERS_PER_USER_MAX * client_max // CMAP_TRACKERS_PER_CLIENT_MAX
         return of_client >= client_max or of_user >= user_max
 
     def add(self, tracker: Tracker) -> int | None:
         """Register a tracker and return its handle, or None if it is a duplicate."""
-        if tracker in self._by_handle.values():
+        if tracker in (own := self._by_client.setdefault(tracker.client, {})):
             return None
         if not self._by_handle:
             self._snapshot = self._values()
-        handle = next(self._handles)
+        own[tracker] = handle = next(self._handles)
         self._by_handle[handle] = tracker
+        self._per_user[tracker.client.credentials.uid] += 1
         return handle
 
     def remove(self, handle: int) -> Tracker | None:
         """Remove and return a tracker, or return None if the handle is unknown."""
-        return self._by_handle.pop(handle, None)
+        if tracker := self._by_handle.pop(handle, None):
+            self._per_user[tracker.client.credentials.uid] -= 1
+            del (own := self._by_client[tracker.client])[tracker]
+            if not own:
+                del self._by_client[tracker.client]
+        return tracker
 
     def notify_changes(self, kinds: Track = _ALL_CHANGES) -> None:
         """Send an event for each changed key, deferring changes that are not among `kinds`."""
