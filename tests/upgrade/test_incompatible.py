@@ -70,7 +70,7 @@ def test_silent_change_of_an_encoding_is_caught(
     """The build is consistent with itself, so only a mixed cluster can expose it."""
     broken = releases.from_working_tree("broken")
     module = "store/wire/values.py"
-    broken.replace(module, "data = encode_plain(value)", "data = encode_plain(value and -value)")
+    broken.replace(module, "return encode_plain(value,", "return encode_plain(value and -value,")
     broken.replace(
         module, "return decode_unchecked(data)", "return (x := decode_unchecked(data)) and -x"
     )

@@ -2,11 +2,15 @@
 
 from typing import Final
 
-from unisono._base.limits import KIB, MIB
+from unisono._base.limits import CPG_ATOMIC_BYTES_MAX, KIB, MIB
 
 # -- replicated objects ----------------------------------------------------------------------------
 PLAIN_DEPTH_MAX: Final = 32
 """Maximum nesting depth of containers in a value or an object."""
+KEY_DEPTH_MAX: Final = 16
+"""Maximum nesting depth of tuples in a key."""
+OPERATION_BYTES_MAX: Final = CPG_ATOMIC_BYTES_MAX - 4 * KIB
+"""Maximum size of `Write.runs` and `Read.arguments`, which leaves room for the other fields."""
 CLIENT_ITEMS_PER_BATCH_MAX: Final = 65_536
 """Maximum number of list items, dict keys and dict values in a remote client's batch."""
 CLIENT_SCANNED_BYTES_MAX: Final = 8 * MIB

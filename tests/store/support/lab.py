@@ -14,8 +14,8 @@ from unisono.replication.protocol.log import LogEntry, ViewRecord
 from unisono.store.state.catalog import Catalog
 from unisono.store.state.leases import derive_verifier
 from unisono.store.state.operations import ClientWrite, Connect, Tick, encode_operation
-from unisono.store.wire.payloads import Failure, capture, decode_error, decode_results, join_runs
-from unisono.store.wire.plain_values import encode
+from unisono.store.wire.payloads import Failure, decode_error, decode_results, join_runs
+from unisono.store.wire.plain_values import encode, pack
 from unisono.testing import Cluster, Process
 
 NAME = b"items"
@@ -162,4 +162,5 @@ def list_events(state: Any) -> list[Any]:
 
 
 def encode_calls(*calls: tuple[Any, ...]) -> bytes:
-    return encode(join_runs((each[0], capture(each[1:])[0]) for each in calls))
+    """Encode a batch of any size."""
+    return encode(join_runs((each[0], tuple(map(pack, each[1:]))) for each in calls))

@@ -18,13 +18,14 @@ from uuid import UUID
 from unisono._base.errors import UsageError, WireError
 from unisono.store.limits import (
     KEY_BYTES_MAX,
+    KEY_DEPTH_MAX,
     KEYS_PER_COMMAND_MAX,
     KEYS_PER_STEP_MAX,
     TTL_SECONDS_MAX,
 )
 from unisono.store.wire.plain_values import (
     check_cost,
-    check_depth,
+    check_size,
     decode,
     encode_plain,
     to_exact_str,
@@ -35,14 +36,19 @@ Key: TypeAlias = str | bytes | int | float | UUID | date | timedelta | tuple[Any
 StoredKey: TypeAlias = str | bytes
 
 _CANONICAL_TYPES: Final = frozenset({NoneType, bool, int, str, bytes, UUID, date, timedelta})
-_DEPTH_MAX: Final = 16
+_TOO_DEEP: Final = f"a key is nested too deeply (maximum depth {KEY_DEPTH_MAX})"
 
 
 def encode_key(key: Any) -> StoredKey:
     """Return the stored form of a key. Raises UsageError if it cannot be one."""
     if isinstance(key, str):
         return key if type(key) is str else to_exact_str(key)
-    return encode_plain(_canonicalize(key, _DEPTH_MAX))
+    if type(key) is tuple:
+        try:
+            check_size(key, KEY_DEPTH_MAX)
+        except UsageError:
+            raise UsageError(_TOO_DEEP) from None
+    return encode_plain(_canonicalize(key, KEY_DEPTH_MAX))
 
 
 def decode_key(stored: StoredKey) -> Any:
@@ -51,7 +57,7 @@ def decode_key(stored: StoredKey) -> Any:
         return stored
     try:
         check_cost(stored)
-        return _canonicalize(decode(stored), _DEPTH_MAX)
+        return _canonicalize(decode(stored), KEY_DEPTH_MAX)
     except WireError as error:
         raise UsageError(f"the stored key is malformed: {error}") from error
 
@@ -77,7 +83,8 @@ def _canonicalize(key: Any, depth: int) -> Any:
     if isinstance(key, str):
         return to_exact_str(key)
     if kind is tuple:
-        check_depth(depth)
+        if not depth:
+            raise UsageError(_TOO_DEEP)
         return tuple([_canonicalize(each, depth - 1) for each in key])
     if kind is float:
         if key != key:  # NaN

@@ -15,8 +15,8 @@ from msgspec import DecodeError, Meta, Struct, msgpack
 
 from unisono._base.errors import CsError, WireError
 from unisono._base.levels import RELEASE_CHARS_MAX, Levels
-from unisono._base.limits import CPG_ATOMIC_BYTES_MAX, KIB, MIB
-from unisono.store.limits import RESULT_BYTES_MAX, WRITES_UNACKNOWLEDGED_MAX
+from unisono._base.limits import KIB, MIB
+from unisono.store.limits import OPERATION_BYTES_MAX, RESULT_BYTES_MAX, WRITES_UNACKNOWLEDGED_MAX
 
 VERSION: Final = 4
 """It changes only if nothing else will do. New messages belong to a new format level instead."""
@@ -27,8 +27,6 @@ REPLY_FRAME_BYTES_MAX: Final = RESULT_BYTES_MAX + MIB
 """Maximum size of a frame from a member. A batch of small commands may return large values."""
 NAME_BYTES_MAX: Final = KIB
 FENCES_MAX: Final = 256
-OPERATION_BYTES_MAX: Final = CPG_ATOMIC_BYTES_MAX - 4 * KIB
-"""Maximum size of `Write.runs` and `Read.arguments`, which leaves room for the other fields."""
 SECRET_BYTES: Final = 32
 WRITE_WINDOW: Final = WRITES_UNACKNOWLEDGED_MAX
 """How far `Write.number` may be ahead of `Write.received` before results are discarded."""

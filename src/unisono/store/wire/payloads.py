@@ -8,6 +8,7 @@ nothing: it uses the first of those classes that Unisono or Python defines.
 """
 
 import builtins
+import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
@@ -30,6 +31,7 @@ from unisono.store.limits import (
     BATCH_BYTES,
     COMMANDS_PER_BATCH_MAX,
     DICT_ENTRY_BYTES,
+    OPERATION_BYTES_MAX,
     RESULT_BYTES_MAX,
     STRING_DISCOUNT,
 )
@@ -40,9 +42,9 @@ from unisono.store.wire.plain_values import (
     SMALL_BYTES,
     are_atom_types,
     check_nesting,
-    check_written,
     decode_extension,
     decode_unchecked,
+    describe_excess,
     encode,
     encode_plain,
     pack,
@@ -73,6 +75,7 @@ def capture(arguments: tuple[Any, ...]) -> tuple[tuple[Any, ...], int]:
 
     Raises:
         UsageError: If an argument is not a plain value.
+        ClusterError: If they are far too large.
     """
     size = COMMAND_BYTES
     for each in arguments:
@@ -82,14 +85,12 @@ def capture(arguments: tuple[Any, ...]) -> tuple[tuple[Any, ...], int]:
         elif kind not in ATOMS:
             break
     else:
+        if size > OPERATION_BYTES_MAX:  # the writer compares the exact size, but on a copy
+            raise describe_excess()
         return arguments, size
     entries = sum([len(argument) for argument in arguments if type(argument) is dict])
-    arguments = tuple([Raw(encode_plain(argument)) for argument in arguments])
-    size = COMMAND_BYTES + sum(map(len, arguments)) + DICT_ENTRY_BYTES * entries
-    if size > SMALL_BYTES:
-        for encoded in arguments:
-            check_written(bytes(encoded))
-    return arguments, size
+    arguments = tuple([Raw(encode_plain(each, scans=SMALL_BYTES)) for each in arguments])
+    return arguments, COMMAND_BYTES + sum(map(len, arguments)) + DICT_ENTRY_BYTES * entries
 
 
 def join_runs(calls: Iterable[tuple[str, tuple[Any, ...]]]) -> list[Run]:
@@ -186,7 +187,7 @@ def decode_results(data: bytes) -> list[Any]:
     return results
 
 
-encode_value: Final = partial(encode_plain, depth=DECODED_DEPTH_MAX)
+encode_value: Final = partial(encode_plain, depth=DECODED_DEPTH_MAX, room=sys.maxsize)
 """Encode the answer to a query. Raises UsageError if it is not a plain value."""
 decode_value: Final = decode_unchecked
 

@@ -38,10 +38,11 @@ from uuid import UUID
 
 from msgspec import DecodeError, Raw, msgpack
 
-from unisono._base.errors import UsageError, WireError
+from unisono._base.errors import ClusterError, CsError, UsageError, WireError
 from unisono.store.limits import (
     CLIENT_ITEMS_PER_BATCH_MAX,
     CLIENT_SCANNED_BYTES_MAX,
+    OPERATION_BYTES_MAX,
     PLAIN_DEPTH_MAX,
     PROBES_PER_KEY_MAX,
 )
@@ -102,25 +103,93 @@ def _pack_key(key: Any, depth: int) -> Any:
     return tuple([_pack_key(each, depth - 1) for each in key])
 
 
-def encode_plain(value: Any, depth: int = PLAIN_DEPTH_MAX) -> bytes:
-    """Return `encode(pack(value, depth))`, without the copy if there is nothing to mark."""
-    return encode(value if type(value) in ATOMS or _is_native(value, depth) else pack(value, depth))
+def encode_plain(
+    value: Any, depth: int = PLAIN_DEPTH_MAX, room: int = OPERATION_BYTES_MAX, *, scans: int = 0
+) -> bytes:
+    """Return `encode(pack(value, depth))`, without the copy if there is nothing to mark.
+
+    Args:
+        value: The value to encode.
+        depth: How deeply its containers may be nested.
+        room: The size beyond which the work stops. The result can still be a few times as large.
+        scans: The `small_bytes` with which readers will call `check_cost`, or 0 if none will.
+
+    Raises:
+        UsageError: If `value` is not plain, or would fail `check_cost`.
+        ClusterError: If it certainly takes more than `room` bytes.
+    """
+    needs: set[str] = set()
+    if (kind := type(value)) in _CONTAINERS:
+        _measure(value, depth, room, needs)
+    elif measure_scalar(value) > room:
+        raise describe_excess()
+    elif kind not in ATOMS:
+        return encode(pack(value, depth))
+    if not needs:
+        return encode(value)
+    data = encode(pack(value, depth) if "pack" in needs else value)
+    if "scan" in needs and len(data) > scans > 0:
+        check_written(data, scans)
+    return data
 
 
-def _is_native(value: Any, depth: int = PLAIN_DEPTH_MAX) -> bool:
-    """Return True if `value` is a list or dict that contains only atoms, lists and dicts."""
-    kind = type(value)
-    if kind is dict:
-        for key in value:
-            if type(key) not in ATOMS:
-                return False
-        value = value.values()
-    elif kind is not list:
-        return False
-    for each in value:
-        if type(each) not in ATOMS and not (depth > 1 and _is_native(each, depth - 1)):
-            return False
-    return True
+def check_size(container: Any, depth: int = PLAIN_DEPTH_MAX) -> None:
+    """Raise what `encode_plain` does if a container's plain parts are too large or too deep."""
+    _measure(container, depth, OPERATION_BYTES_MAX, set())
+
+
+def _measure(container: Any, depth: int, room: int, needs: set[str]) -> int:
+    """Return `room` less the least that `container` takes, and note which further walks it needs.
+
+    This must come before those, and stop once there is no room: a value can contain one object many
+    times, so its encoding can be exponentially larger than it is in memory.
+    """
+    if depth <= 0:
+        check_depth(depth)
+    if (room := room - len(container)) < 0:
+        raise describe_excess()
+    if (kind := type(container)) is dict:
+        left = room
+        for key in container:
+            if type(key) is not str:  # only such keys can be made to collide
+                needs.add("scan")
+                left = _measure([*container], depth, room, needs)
+                break
+            left -= len(key)
+        room, container = left, container.values()
+    elif kind is tuple:
+        needs.add("pack")
+    for each in container:
+        kind = type(each)
+        if kind is str or kind is bytes:
+            room -= len(each)
+        elif kind is int:
+            room -= each.bit_length() >> 3
+        elif kind in _CONTAINERS:
+            room = _measure(each, depth - 1, room, needs)
+        elif kind not in ATOMS:
+            needs.add("pack")
+            if (room := room - measure_scalar(each)) < 0:  # a Decimal takes long to measure
+                break
+    if room < 0:
+        raise describe_excess()
+    return room
+
+
+def measure_scalar(value: Any) -> int:
+    """Return the least that the contents of a scalar take once encoded."""
+    if isinstance(value, str | bytes | bytearray):
+        return len(value)
+    if type(value) is Decimal:
+        return len(str(value))
+    return value.bit_length() >> 3 if type(value) is int else 0
+
+
+def describe_excess(size: int | None = None) -> ClusterError:
+    """Return the error for arguments that do not fit into a request."""
+    found = "" if size is None else f": {size} bytes"
+    message = f"arguments too large{found} (maximum {OPERATION_BYTES_MAX} bytes)"
+    return ClusterError(CsError.TOO_BIG, message)
 
 
 def check_container(value: Any, depth: int) -> None:

@@ -10,7 +10,7 @@ elements of a set are sorted. It is not canonical, because it preserves what `==
 of a dict, `1` versus `1.0`, a UTC offset, trailing zeros. Compare values after decoding them.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sized
 from dataclasses import fields, is_dataclass
 from enum import Enum
 from functools import cache, cached_property, lru_cache
@@ -20,7 +20,7 @@ import msgspec
 from msgspec import UNSET, Struct
 
 from unisono._base.errors import UsageError, WireError
-from unisono.store.limits import PLAIN_DEPTH_MAX
+from unisono.store.limits import OPERATION_BYTES_MAX, PLAIN_DEPTH_MAX
 from unisono.store.wire.constraints import Check, compile_check, has_constraints, is_model
 from unisono.store.wire.keys import StoredKey, decode_key, encode_key
 from unisono.store.wire.plain_values import (
@@ -28,8 +28,9 @@ from unisono.store.wire.plain_values import (
     RICH_SCALARS,
     check_cost,
     check_depth,
-    check_written,
+    check_size,
     decode_unchecked,
+    describe_excess,
     encode,
     encode_plain,
     to_exact_str,
@@ -49,7 +50,9 @@ else:
 _UNCHECKED_BYTES_MAX: Final = 1_024
 """The size up to which colliding keys cost no more than a fraction of a millisecond."""
 _SCALARS: Final = ATOMS | RICH_SCALARS
+_STRINGS: Final = frozenset({str, bytes})
 _CONTAINERS: Final = dict, list, tuple, set, frozenset
+_COPIED_SCALARS: Final = str, bytearray
 _NOT_FROM_STRINGS: Final = (bytes, bytearray, *RICH_SCALARS)
 """The types for which a writer may not pass a string instead."""
 _TEXTUAL_PACKAGES: Final = frozenset({"ipaddress", "pathlib", "pydantic", "pydantic_core"})
@@ -100,12 +103,10 @@ def create_codecs(type_arguments: tuple[Any, ...], count: int) -> list[Codec]:
 
 def encode_value(value: Any) -> bytes:
     """Encode a value without a declared type. Raises UsageError if readers would refuse it."""
-    if type(value) in ATOMS:
+    kind = type(value)
+    if kind in ATOMS and not (kind in _STRINGS and len(value) > OPERATION_BYTES_MAX):
         return encode(value)
-    data = encode_plain(value)
-    if len(data) > _UNCHECKED_BYTES_MAX:
-        check_written(data, _UNCHECKED_BYTES_MAX)
-    return data
+    return encode_plain(value, scans=_UNCHECKED_BYTES_MAX)
 
 
 def decode_value(data: bytes) -> Any:
@@ -226,46 +227,68 @@ def _build_custom(kind: Any, plain: Any) -> Any:
     return kind.model_validate(plain, strict=False, by_alias=False, by_name=True)
 
 
-def flatten(value: Any, depth: int = PLAIN_DEPTH_MAX, *, in_model: bool = False) -> Any:
-    """Return the plain form of a value. Raises UsageError if it has none."""
-    kind = type(value)
-    if kind in _SCALARS:
-        return value
-    if isinstance(value, Enum):
-        return flatten(value.value, depth)
-    if isinstance(value, str):
-        return to_exact_str(value)
-    if isinstance(value, bytearray):
-        return bytes(value)
-    if _is_model_class(kind):
-        dumped = value.model_dump(by_alias=False, round_trip=True, warnings=False)
-        return flatten(dumped, depth, in_model=True)
-    if in_model and hasattr(value, "get_secret_value"):
-        return flatten(value.get_secret_value(), depth)
-    if in_model and kind.__module__.partition(".")[0] in _TEXTUAL_PACKAGES:
-        return str(value)
-    check_depth(depth)
-    return _flatten_container(_open_record(value), depth - 1, in_model=in_model)
+def flatten(value: Any) -> Any:
+    """Return the plain form of a value.
+
+    Raises:
+        UsageError: If it has none.
+        ClusterError: If it is far too large for a request.
+    """
+    return _Flattener().flatten(value, PLAIN_DEPTH_MAX)
 
 
-def _flatten_container(value: Any, depth: int, *, in_model: bool) -> Any:
-    def flatten_all(items: Iterable[Any]) -> list[Any]:
-        return [
-            each if type(each) in _SCALARS else flatten(each, depth, in_model=in_model)
-            for each in items
-        ]
+class _Flattener:
+    """Counts what it copies, because a value can contain one object many times."""
 
-    if isinstance(value, list):
-        return flatten_all(value)
-    if isinstance(value, tuple):
-        return tuple(flatten_all(value))
-    if isinstance(value, set | frozenset):
-        return sorted(flatten_all(value), key=encode_plain)
-    keys, items = flatten_all(value), flatten_all(value.values())
-    try:
-        return dict(zip(keys, items, strict=True))
-    except TypeError as error:
-        raise UsageError("a record or a set cannot be the key of a replicated dict") from error
+    __slots__ = ("_room",)
+
+    def __init__(self) -> None:
+        self._room = OPERATION_BYTES_MAX
+
+    def flatten(self, value: Any, depth: int, *, in_model: bool = False) -> Any:
+        kind = type(value)
+        if kind in _SCALARS:
+            return value
+        if isinstance(value, Enum):
+            return self.flatten(value.value, depth)
+        if isinstance(value, _COPIED_SCALARS):
+            self._count(value)
+            return to_exact_str(value) if isinstance(value, str) else bytes(value)
+        if _is_model_class(kind):
+            dumped = value.model_dump(by_alias=False, round_trip=True, warnings=False)
+            return self.flatten(dumped, depth, in_model=True)
+        if in_model and hasattr(value, "get_secret_value"):
+            return self.flatten(value.get_secret_value(), depth)
+        if in_model and kind.__module__.partition(".")[0] in _TEXTUAL_PACKAGES:
+            return str(value)
+        check_depth(depth)
+        return self._flatten_container(_open_record(value), depth - 1, in_model=in_model)
+
+    def _flatten_container(self, value: Any, depth: int, *, in_model: bool) -> Any:
+        def flatten_all(items: Iterable[Any]) -> list[Any]:
+            return [
+                each if type(each) in _SCALARS else self.flatten(each, depth, in_model=in_model)
+                for each in items
+            ]
+
+        self._count(value)
+        if isinstance(value, list):
+            return flatten_all(value)
+        if isinstance(value, tuple):
+            return tuple(flatten_all(value))
+        if isinstance(value, set | frozenset):
+            check_size(elements := flatten_all(value))
+            return sorted(elements, key=encode_plain)
+        keys, items = flatten_all(value), flatten_all(value.values())
+        try:
+            return dict(zip(keys, items, strict=True))
+        except TypeError as error:
+            raise UsageError("a record or a set cannot be the key of a replicated dict") from error
+
+    def _count(self, copied: Sized) -> None:
+        self._room -= len(copied)
+        if self._room < 0:
+            raise describe_excess()
 
 
 def _open_record(value: Any) -> Any:

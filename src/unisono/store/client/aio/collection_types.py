@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Generic
 
+from unisono._base.errors import ClusterError
 from unisono.store.client.aio.dictionary import Scan
 from unisono.store.client.aio.primitives import Call
 from unisono.store.client.remote.requests import WriteDestination, encode_name
@@ -43,7 +44,11 @@ class Set(Generic[K]):
 
         If several clients add the same element concurrently, only one gets True.
         """
-        return self._session.write(self._destination, "add", (self._encode_new(member),))
+        try:
+            stored = self._encode_new(member)
+        except ClusterError as error:
+            return self._session.refuse(self._destination, error)
+        return self._session.write(self._destination, "add", (stored,))
 
     def discard(self, member: K) -> Call[bool]:
         """Remove `member`, and return True if it was present."""

@@ -22,7 +22,14 @@ from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, overload
 
 from unisono._base.durations import to_seconds
-from unisono._base.errors import CommitUnknown, Compacted, Unavailable, UnisonoError, UsageError
+from unisono._base.errors import (
+    ClusterError,
+    CommitUnknown,
+    Compacted,
+    Unavailable,
+    UnisonoError,
+    UsageError,
+)
 from unisono._os import forks
 from unisono.store.client import fences
 from unisono.store.client.aio.primitives import IS_BLOCKING, Call, defer, sleep, spawn
@@ -33,6 +40,7 @@ from unisono.store.client.stopping import StopFlag, Stopped, check_stop
 from unisono.store.limits import (
     KEY_PAGE_BYTES,
     KEYS_PER_COMMAND_MAX,
+    OPERATION_BYTES_MAX,
     TTL_SECONDS_MAX,
     VALUES_IN_FLIGHT_MAX,
     VALUES_PER_BATCH_MAX,
@@ -44,12 +52,14 @@ from unisono.store.wire.keys import (
     SESSION_LEASE,
     OneKey,
     Selection,
+    StoredKey,
     check_key_count,
     check_prefix,
     measure_key,
     validate_key,
     validate_number,
 )
+from unisono.store.wire.plain_values import describe_excess
 from unisono.store.wire.values import Codec, K, V, create_codecs
 
 if TYPE_CHECKING:
@@ -125,13 +135,14 @@ class Dict(Generic[K, V]):
         Up to 10,000 keys are read at one revision, if neither they nor their values exceed 256 KiB
         in total. A larger call takes several reads.
         """
-        wanted = [*_check_collection("keys", keys)]
-        stored = [*map(self._keys.encode_key, wanted)]
+        wanted = [(key, self._keys.encode_key(key)) for key in _check_collection("keys", keys)]
+        stored = [*{each: None for _, each in wanted}]  # a repeated key is fetched once
         values: list[bytes | None] = []
         while len(values) < len(stored):
             values += await self._read("get_many", _take_page(stored, len(values)), convert=list)
-        pairs = zip(wanted, values, strict=True)
-        return {key: self._values.decode(data) for key, data in pairs if data is not None}
+        fetched = dict(zip(stored, values, strict=True))
+        found = {key: data for key, each in wanted if (data := fetched[each]) is not None}
+        return {key: self._values.decode(data) for key, data in found.items()}
 
     def count(self, prefix: str = "") -> Call[int]:
         """Return the number of keys that start with `prefix`."""
@@ -236,7 +247,10 @@ class Dict(Generic[K, V]):
         Raises:
             LeaseLost: If `lease` has ended.
         """
-        pair = self._keys.encode_new_key(key), self._values.encode(value)
+        try:
+            pair = self._keys.encode_new_key(key), self._values.encode(value)
+        except ClusterError as error:
+            return self._session.refuse(self._destination, error)
         if ttl is None and lease is None and if_revision is None and not ephemeral:
             return self._session.write(self._destination, "put", pair)
         ttl_ms, number = self._encode_expiry(ttl, lease, ephemeral=ephemeral)
@@ -245,10 +259,16 @@ class Dict(Generic[K, V]):
 
     def update(self, items: Mapping[K, V]) -> Call[None]:
         """Atomically set all the keys and values in `items`, of which there may be 10,000."""
+        if isinstance(items, Mapping):  # before it is copied
+            check_key_count(len(items))
         check_key_count(len(items := dict(items)))
-        encode_key, encode = self._keys.encode_new_key, self._values.encode
-        puts = {encode_key(key): encode(value) for key, value in items.items()}
-        call: Call[None] = self._write("update", puts)
+        call: Call[None]
+        try:
+            puts = self._encode_puts(items.items())
+        except ClusterError as error:
+            call = self._session.refuse(self._destination, error)
+        else:
+            call = self._write("update", puts)
         return call
 
     def transaction(
@@ -276,19 +296,29 @@ class Dict(Generic[K, V]):
         Raises:
             LeaseLost: If one of the leases has ended.
         """
-        encode_key = self._keys.encode_key
+        encode_key, put = self._keys.encode_key, put or {}
+        check_key_count(len(require or ()) + len(put), len(expire or ()))
         required = {encode_key(key): each for key, each in (require or {}).items()}
         for revision in required.values():
             validate_number("revision", revision, 0)
-        puts = {}
         expiries = {encode_key(x): [_encode_ttl(ttl), None] for x, ttl in (expire or {}).items()}
-        for key, each in (put or {}).items():
-            options = each if isinstance(each, Put) else (each, None, None, False)
-            value, ttl, lease, ephemeral = options
-            puts[stored := self._keys.encode_new_key(key)] = self._values.encode(value)
-            if ttl is not None or lease is not None or ephemeral:
-                expiries[stored] = self._encode_expiry(ttl, lease, ephemeral=ephemeral)
-        deletes = dict.fromkeys(map(encode_key, _check_collection("delete", delete)))
+        try:
+            puts = self._encode_puts(
+                (key, each.value if isinstance(each, Put) else each) for key, each in put.items()
+            )
+        except ClusterError as error:
+            return self._session.refuse(self._destination, error)
+        for key, each in put.items():
+            if isinstance(each, Put):
+                _, ttl, lease, ephemeral = each
+                if ttl is not None or lease is not None or ephemeral:
+                    expiry = self._encode_expiry(ttl, lease, ephemeral=ephemeral)
+                    expiries[self._keys.encode_new_key(key)] = expiry
+        deletes: dict[StoredKey, None] = {}
+        for key in _check_collection("delete", delete):
+            deletes[encode_key(key)] = None
+            if len(deletes) > KEYS_PER_COMMAND_MAX:
+                break
         check_key_count(len(required) + len(puts) + len(deletes), len(expiries))
         keeps = [None, SESSION_LEASE] in expiries.values()
         return self._write("transaction", required, puts, expiries, deletes, keeps_lease=keeps)
@@ -482,6 +512,16 @@ class Dict(Generic[K, V]):
         **options: Any,
     ) -> Call[T]:
         return self._session.command("Dict", self._name, command, arguments, convert, **options)
+
+    def _encode_puts(self, items: Iterable[tuple[K, V]]) -> dict[StoredKey, bytes]:
+        """Stop once they cannot fit, since all keys may have one and the same large value."""
+        encode_key, encode = self._keys.encode_new_key, self._values.encode
+        puts, room = {}, OPERATION_BYTES_MAX
+        for key, value in items:
+            puts[stored := encode_key(key)] = data = encode(value)
+            if (room := room - len(stored) - len(data)) < 0:
+                raise describe_excess()
+        return puts
 
     def _encode_expiry(self, ttl: object, lease: Any, *, ephemeral: bool) -> list[int | None]:
         if (ttl is not None) + (lease is not None) + bool(ephemeral) > 1:

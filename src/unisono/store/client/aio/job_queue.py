@@ -19,6 +19,7 @@ from typing import Any, Final, Generic, NoReturn, overload
 
 from unisono._base.durations import to_seconds
 from unisono._base.errors import (
+    ClusterError,
     CommitUnknown,
     LeaseLost,
     QuotaExceeded,
@@ -149,7 +150,10 @@ class Queue(Generic[V]):
         """
         validate_number("attempts", attempts, 1, JOB_ATTEMPTS_MAX)
         validate_number("priority", priority, 0, JOB_PRIORITY_MAX)
-        data = self._codec.encode(value)
+        try:
+            data = self._codec.encode(value)
+        except ClusterError as error:
+            return self._session.refuse(self._to, error)
         arguments = (
             data,
             0 if delay == 0 else _to_ms("delay", delay),
@@ -291,10 +295,11 @@ class Queue(Generic[V]):
         return [job for job, _ in taken]
 
     def _list_consumers(self, also: object) -> list[Consumer[V]]:
-        if not isinstance(also, Sequence) or not all(map(self._shares_connection, also)):
-            raise UsageError(f"also must be a list of queues of the same connection, got {also!r}")
-        validate_number("the number of queues", 1 + len(also), 1, QUEUES_PER_WAIT_MAX)
-        return [each._consumer for each in also]
+        if isinstance(also, Sequence):
+            validate_number("the number of queues", 1 + len(also), 1, QUEUES_PER_WAIT_MAX)
+            if all(map(self._shares_connection, also)):
+                return [each._consumer for each in also]
+        raise UsageError(f"also must be a list of queues of the same connection, got {also!r}")
 
     def _shares_connection(self, other: object) -> bool:
         return isinstance(other, Queue) and other._session.core is self._session.core
@@ -340,7 +345,7 @@ class Queue(Generic[V]):
             CommitUnknown: If the cluster has not answered in time. The client keeps trying.
             UsageError: If the job is not from `take`, or `delay` is out of range.
         """
-        reason = str(error).encode(errors="replace")[:JOB_ERROR_BYTES_MAX]
+        reason = str(error)[:JOB_ERROR_BYTES_MAX].encode(errors="replace")[:JOB_ERROR_BYTES_MAX]
         arguments = _to_ms("delay", delay), reason, bool(keep_place)
         return _find_reservation(job).release(arguments, wait=wait)
 

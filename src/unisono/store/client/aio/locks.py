@@ -22,7 +22,14 @@ from weakref import WeakKeyDictionary, ref
 from msgspec import Struct
 
 from unisono._base.durations import to_seconds
-from unisono._base.errors import CommitUnknown, LeaseLost, Unavailable, UnisonoError, UsageError
+from unisono._base.errors import (
+    ClusterError,
+    CommitUnknown,
+    LeaseLost,
+    Unavailable,
+    UnisonoError,
+    UsageError,
+)
 from unisono._base.holds import (
     CLOCK_RATE_RATIO_MAX,
     GRACE_SHARE_MAX,
@@ -794,6 +801,8 @@ def _check_name(name: object) -> str:
     """Return `name` as a plain string. Raises UsageError if it is not a valid name."""
     if not isinstance(name, str):
         raise UsageError(f"name must be a string, got {name!r}")
+    if len(name) > NAME_BYTES_MAX:  # before it is copied
+        raise UsageError(f"name too long (maximum {NAME_BYTES_MAX} bytes)")
     try:
         size = len(name.encode())
     except UnicodeEncodeError:
@@ -821,7 +830,11 @@ def _check_seconds(argument: str, value: object, *, may_be_zero: bool = True) ->
 
 def _check_value(value: object) -> bytes:
     """Encode a holder's value. Raises UsageError if that is impossible or it is too large."""
-    data, size_max = encode_value(value), limits.LOCK_VALUE_BYTES_MAX
+    size_max = limits.LOCK_VALUE_BYTES_MAX
+    try:
+        data = encode_value(value)
+    except ClusterError:
+        raise UsageError(f"value too large (maximum {size_max} bytes)") from None
     if len(data) > size_max:
         raise UsageError(f"value too large: {len(data)} bytes (maximum {size_max})")
     return data

@@ -104,18 +104,14 @@ class Condition(PendingCall, eq=False):
 def encode_name(name: str | bytes) -> bytes:
     """Return a name as it is sent. Raises UsageError if it cannot be."""
     try:
+        if len(name) > messages.NAME_BYTES_MAX:  # before it is copied
+            raise UsageError(f"name too long (maximum {messages.NAME_BYTES_MAX} bytes)")
         data = name if isinstance(name, bytes) else name.encode()
-    except (UnicodeError, AttributeError):
+    except (UnicodeError, AttributeError, TypeError):
         raise UsageError(f"invalid name {name!r}: expected a valid Unicode string") from None
     if len(data) > messages.NAME_BYTES_MAX:
         raise UsageError(f"name too long: {len(data)} bytes (maximum {messages.NAME_BYTES_MAX})")
     return data
-
-
-def describe_excess(data: bytes) -> ClusterError:
-    """Return the error for encoded arguments that do not fit into a request."""
-    message = f"arguments too large: {len(data)} bytes (maximum {messages.OPERATION_BYTES_MAX})"
-    return ClusterError(CsError.TOO_BIG, message)
 
 
 def describe_backlog(count_max: int) -> ClusterError:

@@ -30,8 +30,8 @@ from unisono._os.entropy import random_bytes
 from unisono.store.client import fences
 from unisono.store.client.keeper import Keeper
 from unisono.store.client.remote.channel import Channel
-from unisono.store.client.remote.requests import ClientQuery, Command, describe_excess
-from unisono.store.limits import BATCH_BYTES, CLIENT_ITEMS_PER_BATCH_MAX
+from unisono.store.client.remote.requests import ClientQuery, Command
+from unisono.store.limits import BATCH_BYTES, CLIENT_ITEMS_PER_BATCH_MAX, OPERATION_BYTES_MAX
 from unisono.store.wire import messages
 from unisono.store.wire.payloads import (
     Failure,
@@ -40,14 +40,14 @@ from unisono.store.wire.payloads import (
     decode_value,
     join_runs,
 )
-from unisono.store.wire.plain_values import check_client_batch, encode
+from unisono.store.wire.plain_values import check_client_batch, describe_excess, encode
 
 WRITES_IN_FLIGHT_MAX: Final = 64
 BATCHES_IN_FLIGHT_MAX: Final = 4
 """The same for one object. More would only make each batch smaller."""
 LEASE_SHARE: Final = 0.8
 """The part of `connect(lease=)` that a session asks for. The rest lets members move its work."""
-_UNCHECKED_BYTES_MAX: Final = min(CLIENT_ITEMS_PER_BATCH_MAX // 2, messages.OPERATION_BYTES_MAX)
+_UNCHECKED_BYTES_MAX: Final = min(CLIENT_ITEMS_PER_BATCH_MAX // 2, OPERATION_BYTES_MAX)
 """No byte counts as more than two items, so a batch of this size is always within the limits."""
 _get_call: Final = attrgetter("name", "arguments")
 
@@ -318,8 +318,8 @@ def describe_doubt(reason: object) -> CommitUnknown:
 
 def _check_runs(data: bytes) -> None:
     """Raise ClusterError if a batch would make the member disconnect this client."""
-    if len(data) > messages.OPERATION_BYTES_MAX:
-        raise describe_excess(data)
+    if len(data) > OPERATION_BYTES_MAX:
+        raise describe_excess(len(data))
     try:
         check_client_batch(data)
     except WireError as error:

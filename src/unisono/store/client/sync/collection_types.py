@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Generic
 
+from unisono._base.errors import ClusterError
 from unisono.store.client.remote.requests import WriteDestination, encode_name
 from unisono.store.client.sync.dictionary import Scan
 from unisono.store.wire.values import K, create_codecs
@@ -43,7 +44,11 @@ class Set(Generic[K]):
 
         If several clients add the same element concurrently, only one gets True.
         """
-        return self._session.write(self._destination, "add", (self._encode_new(member),))
+        try:
+            stored = self._encode_new(member)
+        except ClusterError as error:
+            return self._session.refuse(self._destination, error)
+        return self._session.write(self._destination, "add", (stored,))
 
     def discard(self, member: K) -> bool:
         """Remove `member`, and return True if it was present."""

@@ -12,7 +12,7 @@ from weakref import ref
 
 from msgspec.structs import replace
 
-from unisono._base.errors import LeaseLost, Unavailable, UnisonoError, UsageError
+from unisono._base.errors import ClusterError, LeaseLost, Unavailable, UnisonoError, UsageError
 from unisono._base.holds import Hold, LeaseState
 from unisono._os import forks
 from unisono.store.client import fences
@@ -27,16 +27,15 @@ from unisono.store.client.remote.requests import (
     Outcome,
     WriteDestination,
     describe_backlog,
-    describe_excess,
     encode_name,
 )
 from unisono.store.client.stopping import STOP_POLL_SECONDS, StopFlag, Stopped
 from unisono.store.client.sync.driver import Driver
 from unisono.store.client.sync.primitives import Event
-from unisono.store.limits import COMMANDS_PER_BATCH_MAX, COMMANDS_WAITING_MAX
+from unisono.store.limits import COMMANDS_PER_BATCH_MAX, COMMANDS_WAITING_MAX, OPERATION_BYTES_MAX
 from unisono.store.wire import messages
 from unisono.store.wire.payloads import capture
-from unisono.store.wire.plain_values import are_atom_types, encode, encode_plain
+from unisono.store.wire.plain_values import describe_excess, encode_plain
 
 GOODBYE_SECONDS_MAX: Final = 2.0
 """How long closing waits for the end of the session, which otherwise expires."""
@@ -149,10 +148,9 @@ class Session(Driver):
         if self._core.count_backlog() >= COMMANDS_WAITING_MAX:
             raise describe_backlog(COMMANDS_WAITING_MAX)
         name = name if type(name) is bytes else encode_name(name)
-        is_flat = are_atom_types(map(type, arguments))
-        data = encode(arguments) if is_flat else encode_plain([*arguments])
-        if len(data) > messages.OPERATION_BYTES_MAX:
-            raise describe_excess(data)
+        data = encode_plain([*arguments])
+        if len(data) > OPERATION_BYTES_MAX:
+            raise describe_excess(len(data))
         deadline, patience = self.find_limits(timeout, waits)
         query = ClientQuery(deadline, patience, kind, name, method, data, waits)
         if self.leases_reads and kind in _LEASED_KINDS:
@@ -230,10 +228,19 @@ class Session(Driver):
                     f"cannot write under {len(to.fences)} locks (maximum {messages.FENCES_MAX})"
                 )
                 raise UsageError(f"{problem}: use unfenced()")
-        arguments, size = capture(arguments)
+        try:
+            arguments, size = capture(arguments)
+        except ClusterError as error:
+            return self.refuse(to, error)
         deadline, patience = self.find_limits(timeout, waits)
         request = Command(deadline, patience, to, command, arguments, size)
         return self._call(request if stop is None else self._heed(stop, request), convert)
+
+    def refuse(self, to: WriteDestination, error: ClusterError) -> Any:
+        """Fail a command that is too large through its result, so that others around it go on."""
+        request = Command(inf, inf, to, "", (), 0)
+        request.fail(error.with_traceback(None), is_silent=False)
+        return self._call(request, None)
 
     def clean_up(
         self,

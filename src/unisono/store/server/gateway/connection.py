@@ -593,10 +593,13 @@ class Reads:
             raise UsageError(f"invalid arguments: {error}") from None
 
     def _queue_answer(self, request: int, value: Any) -> None:
-        data = encode_value(value)
-        if len(data) > RESULT_BYTES_MAX:
-            text = f"result too large: {len(data)} bytes (maximum {RESULT_BYTES_MAX})"
-            raise ClusterError(CsError.TOO_BIG, f"{text}; read less at a time")
+        try:
+            data = encode_value(value, room=RESULT_BYTES_MAX)
+        except ClusterError:
+            data = None
+        if data is None or len(data) > RESULT_BYTES_MAX:
+            text = f"result too large (maximum {RESULT_BYTES_MAX} bytes); read less at a time"
+            raise ClusterError(CsError.TOO_BIG, text)
         self._stream.queue(messages.Reply(request, self._executor.position.index, data))
 
     def _fail(self, request: int, error: Exception) -> None:
