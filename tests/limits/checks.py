@@ -23,6 +23,7 @@ from tests.support.allocations import allocating_less_than
 from unisono._base.errors import UnisonoError
 from unisono._base.limits import MIB
 from unisono.store.server.gateway.server import Gateway
+from unisono.store.state.catalog import Catalog
 from unisono.testing import Cluster
 
 MEMORY_BYTES_MAX = 2_048 * MIB
@@ -86,7 +87,8 @@ async def losing_nothing(client: unisono.Cluster, gateway: Gateway) -> AsyncIter
 
 
 def run(check: Callable[[Scene], Awaitable[None]], directory: Path, patch: Any) -> None:
-    members = Members(cluster := Cluster(1))
+    members, check_invariants = Members(cluster := Cluster(1)), Catalog.check_invariants
+    patch.setattr(Catalog, "check_invariants", lambda _: None)  # its work would be counted
 
     async def main() -> None:
         members.start()
@@ -108,6 +110,7 @@ def run(check: Callable[[Scene], Awaitable[None]], directory: Path, patch: Any) 
                     assert await count_calls(client.close) <= calls_max
         finally:
             RawClient.close_all()
+        check_invariants(gateway.member.catalog)
         members.kill()
 
     with capped():
