@@ -71,7 +71,7 @@ FILES: dict[str, tuple[str, Callable[[Path], object]]] = {
         lambda path: config_file.read_configuration(path, path.parent).settings,
     ),
     "agents": ("[one]\nagent=true\ncuts_power=yes\n", read_fence_agents),
-    "keys": ("app.name str two words\napp.size u32 7\n", load_keys),
+    "keys": ("app.name str two words\napp.size u32 7 \n", load_keys),
     "revocations": ("web\ncron:1f\n", _read_revocations),
 }
 
@@ -112,6 +112,12 @@ def test_crlf_is_accepted_or_named(file: Saved) -> None:
             file.read(data)
     else:
         assert file.read(data) == file.read(file.text.encode())
+
+
+@pytest.mark.parametrize("file", ["corosync.conf", "fence_virt.conf"], indirect=True)
+def test_comment_does_not_swallow_lines_that_end_in_cr(file: Saved) -> None:
+    with pytest.raises(UnisonoError, match="carriage return"):
+        file.read(f"# one\r# two\n{file.text}".encode())
 
 
 @pytest.mark.parametrize("encoding", ["utf-16", "utf-16-be"])

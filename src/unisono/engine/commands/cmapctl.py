@@ -258,7 +258,8 @@ def _apply_line(keys: CmapClient, words: Sequence[str]) -> int:
         elif len(words) < 3:
             raise UsageError(f"Both type and value for key {key} are required")
         else:
-            write(keys, key, words[1], words[2].rstrip("\n"))
+            text = words[2].rstrip("\n" if words[1] == "str" else None)
+            write(keys, key, words[1], text)
     except UnisonoError as error:
         return fail(str(error))
     return 0

@@ -209,7 +209,8 @@ class _Parser:
                     [f"{Location(self._file, line)}: found {fault}; expected {expected}"]
                 )
             kind = found.lastgroup or ""
-            if kind == "name" and "\r" in found.group():
+            hides_lines = kind == "skipped" and "\r" in found.group().rstrip()  # in a comment
+            if hides_lines or (kind == "name" and "\r" in found.group()):
                 expected = "Unix line endings: convert the file with dos2unix"
                 raise ConfigErrors(
                     [f"{Location(self._file, line)}: found a carriage return; expected {expected}"]
