@@ -188,6 +188,11 @@ def test_no_empty_files_are_committed() -> None:
     assert not [str(path) for path in files if not path.stat().st_size and path.name not in markers]
 
 
+def test_suggested_commands_are_quoted() -> None:
+    places = search(re.compile(r'\bf"[^"]*`[a-z][a-z-]* [^`"]*\{'), "*.py")
+    assert not [place for place, _ in places if place.startswith("src/")], "use format_command"
+
+
 def test_every_lint_suppression_gives_a_reason() -> None:
     unexplained = [
         location
