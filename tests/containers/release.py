@@ -2,7 +2,7 @@
 
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import pairwise
@@ -11,6 +11,8 @@ from typing import Any, Final
 
 import yaml
 
+from tests.rigs.containers.docker import IMAGE
+from tests.rigs.containers.kubernetes import IPV4, NODES, Family, kubernetes
 from tests.rigs.containers.sandbox import Sandbox
 from tests.rigs.debian import ROOT
 from tests.rigs.processes.programs import wait_until
@@ -26,6 +28,21 @@ def procedure(heading: str, block: int = 0) -> list[str]:
     """Return the commands of a block in a section of the manual."""
     section = re.split(rf"(?m)^#+ {heading}\n", PAGE.read_text())[1].partition("\n#")[0]
     return re.findall(r"(?s)```sh\n(.*?)```", section)[block].splitlines()
+
+
+def name_images(box: Sandbox, node: str) -> None:
+    ctr = "ctr", "--address", f"/run/{node}.sock", "--namespace", "k8s.io"
+    box.run(*ctr, "images", "tag", f"docker.io/library/{IMAGE}", *IMAGES)
+
+
+@contextmanager
+def cluster_for_manual(families: Sequence[Family] = (IPV4,)) -> Iterator[Sandbox]:
+    """Provide a cluster that has the chart and the images where the manual expects them."""
+    with kubernetes(families) as box:
+        (box.directory / "packaging").symlink_to(ROOT / "packaging")
+        for node in NODES:
+            name_images(box, node)
+        yield box
 
 
 @dataclass

@@ -17,11 +17,12 @@ from tests.containers.release import (
     SECONDS_MAX,
     Impact,
     Release,
+    cluster_for_manual,
+    name_images,
     namespace,
     procedure,
 )
-from tests.rigs.containers.docker import IMAGE
-from tests.rigs.containers.kubernetes import NODES, added_node, dead_node, kubernetes
+from tests.rigs.containers.kubernetes import NODES, added_node, dead_node
 from tests.rigs.containers.marks import MARKS
 from tests.rigs.containers.sandbox import Sandbox
 from tests.rigs.debian import ROOT
@@ -38,17 +39,9 @@ def install_quickly() -> str:
     return f"{procedure('Kubernetes')[0]} --set dnsCacheSeconds=0"
 
 
-def name_images(box: Sandbox, node: str) -> None:
-    ctr = "ctr", "--address", f"/run/{node}.sock", "--namespace", "k8s.io"
-    box.run(*ctr, "images", "tag", f"docker.io/library/{IMAGE}", *IMAGES)
-
-
 @pytest.fixture(scope="module")
 def box() -> Iterator[Sandbox]:
-    with kubernetes() as box:
-        (box.directory / "packaging").symlink_to(ROOT / "packaging")
-        for node in NODES:
-            name_images(box, node)
+    with cluster_for_manual() as box:
         yield box
 
 

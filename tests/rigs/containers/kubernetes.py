@@ -2,17 +2,33 @@
 
 import json
 import secrets
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from tests.rigs.containers.docker import PAUSE, image_archive
 from tests.rigs.containers.sandbox import Sandbox, sandbox
 
 NODES: Final = ("node1", "node2", "node3")
-CONTROL_PLANE: Final = "10.99.0.1"
-API_SERVICE: Final = "10.96.0.1"
+
+
+class Family(NamedTuple):
+    """The addresses of one IP family. `{}` stands for the number of a host."""
+
+    host: str
+    api_service: str
+    services: str
+    pods: str
+    everywhere: str
+
+    @property
+    def control_plane(self) -> str:
+        return self.host.format(1)
+
+
+IPV4: Final = Family("10.99.0.{}", "10.96.0.1", "10.96.0.0/16", "10.244.{}.0/24", "0.0.0.0/0")
+IPV6: Final = Family("fd99::{}", "fd96::1", "fd96::/112", "fd44:{}::/64", "::/0")
 VOLUMES: Final = 64
 """A volume is not reused after its claim has been deleted."""
 LOCAL_VOLUMES: Final = 16
@@ -61,24 +77,24 @@ find "/sys/fs/cgroup/pids/$1" -name cgroup.procs -exec cat {} + | xargs -r kill 
 
 
 @contextmanager
-def kubernetes() -> Iterator[Sandbox]:
+def kubernetes(families: Sequence[Family] = (IPV4,)) -> Iterator[Sandbox]:
     """Provide a sandbox in which `kubectl` and `helm` administer a new cluster.
 
     Every node has the image `unisono:dev`. Claims without a storage class get a volume of up to
     100 GiB that honours `fsGroup` and that any node can mount; its files are in the sandbox's
     `directory`, below volumes/NAME. A volume of the class `local` belongs to the node of its first
     pod. Commands in the sandbox can reach the pods and resolve their full names. There is no
-    kube-proxy, so only headless services and `kubernetes` itself work.
+    kube-proxy, so only headless services and `kubernetes` itself work. Pods have an address in each
+    of `families`, and services in the first.
     """
     images = image_archive()
     with sandbox("kubernetes") as box:
         (box.directory / "images.tar").symlink_to(images)
         box.run("ip", "link", "add", "control", "up", "type", "bridge")
-        for address in (CONTROL_PLANE, API_SERVICE):
-            box.run("ip", "address", "add", address, "dev", "control")
-        _start_api_server(box)
+        _add_addresses(box, [families[0].control_plane, families[0].api_service])
+        _start_api_server(box, families)
         for number, name in enumerate(NODES, 1):
-            _start_node(box, number, name, images)
+            _start_node(box, number, name, images, families)
         box.wait_for("kubectl", "get", "--raw", "/readyz")
         _start_controllers(box)
         _create_volumes(box)
@@ -102,10 +118,10 @@ def dead_node(box: Sandbox, name: str) -> Iterator[None]:
 
 @contextmanager
 def added_node(box: Sandbox) -> Iterator[str]:
-    """Provide the name of a further node, which is removed with its pods after the block."""
+    """Provide the name of a further IPv4 node, which is removed with its pods after the block."""
     number = len([*box.directory.glob("node*/cni")]) + 1
     name = f"node{number}"
-    _start_node(box, number, name, box.directory / "images.tar")
+    _start_node(box, number, name, box.directory / "images.tar", (IPV4,))
     _create_volumes(box, name)
     box.wait_for("kubectl", "wait", "--for=condition=Ready", "node", name)
     try:
@@ -115,12 +131,20 @@ def added_node(box: Sandbox) -> Iterator[str]:
         box.run("kubectl", "delete", "node", name)
 
 
-def _start_api_server(box: Sandbox) -> None:
-    """Start it on port 443 of every address, so that pods reach it at `API_SERVICE`."""
+def _add_addresses(box: Sandbox, addresses: list[str]) -> None:
+    for address in addresses:
+        # On a bridge without ports, duplicate address detection would never end.
+        box.run("ip", "address", "add", address, "dev", "control", *["nodad"] * (":" in address))
+
+
+def _start_api_server(box: Sandbox, families: Sequence[Family]) -> None:
+    """Start it on port 443 of every address, so that pods reach it at `api_service`."""
+    address = families[0].control_plane
     home, token = box.directory, secrets.token_hex()
     (home / "tokens.csv").write_text(f"{token},admin,admin,system:masters\n")
     box.run("openssl", "ecparam", "-name", "prime256v1", "-genkey", "-noout", "-out", "signing.key")
-    server = {"server": f"https://{CONTROL_PLANE}", "insecure-skip-tls-verify": True}
+    host = f"[{address}]" if ":" in address else address
+    server = {"server": f"https://{host}", "insecure-skip-tls-verify": True}
     config = {
         "apiVersion": "v1",
         "kind": "Config",
@@ -136,7 +160,7 @@ def _start_api_server(box: Sandbox) -> None:
     box.serve(
         "apiserver",
         "kube-apiserver",
-        f"--advertise-address={CONTROL_PLANE}",
+        f"--advertise-address={address}",
         "--authorization-mode=RBAC",
         "--cert-dir=certificates",
         "--etcd-servers=http://127.0.0.1:2379",
@@ -145,7 +169,7 @@ def _start_api_server(box: Sandbox) -> None:
         "--service-account-issuer=https://kubernetes.default.svc",
         "--service-account-key-file=signing.key",
         "--service-account-signing-key-file=signing.key",
-        f"--service-cluster-ip-range={API_SERVICE}/16",
+        f"--service-cluster-ip-range={','.join(each.services for each in families)}",
         "--token-auth-file=tokens.csv",
     )
 
@@ -167,12 +191,17 @@ def _start_controllers(box: Sandbox) -> None:
     box.run("tee", "-a", "/etc/resolv.conf", stdin=search)
 
 
-def _start_node(box: Sandbox, number: int, name: str, images: Path) -> None:
-    home, address = box.directory / name, f"10.99.0.{10 + number}"
+def _start_node(
+    box: Sandbox, number: int, name: str, images: Path, families: Sequence[Family]
+) -> None:
+    home, addresses = box.directory / name, [each.host.format(10 + number) for each in families]
     for each in ("cni", "kubelet", "log"):
         (home / each).mkdir(parents=True)
-    ipam = {"type": "host-local", "subnet": f"10.244.{number}.0/24"}
-    ipam["routes"] = [{"dst": "0.0.0.0/0"}]
+    ipam = {
+        "type": "host-local",
+        "ranges": [[{"subnet": each.pods.format(number)}] for each in families],
+        "routes": [{"dst": each.everywhere} for each in families],
+    }
     bridge = {"type": "bridge", "bridge": name, "isGateway": True, "ipam": ipam}
     network = {"cniVersion": "1.0.0", "name": name, "plugins": [bridge]}
     (home / "cni" / "pods.conflist").write_text(json.dumps(network))
@@ -192,10 +221,10 @@ def _start_node(box: Sandbox, number: int, name: str, images: Path) -> None:
     kubelet = {
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
         "kind": "KubeletConfiguration",
-        "address": address,
+        "address": addresses[0],
         "authentication": {"anonymous": {"enabled": True}, "webhook": {"enabled": False}},
         "authorization": {"mode": "AlwaysAllow"},
-        "clusterDNS": [CONTROL_PLANE],
+        "clusterDNS": [families[0].control_plane],
         "clusterDomain": "cluster.local",
         "containerRuntimeEndpoint": f"unix:///run/{name}.sock",
         "resolvConf": "",
@@ -212,9 +241,9 @@ def _start_node(box: Sandbox, number: int, name: str, images: Path) -> None:
         "localStorageCapacityIsolation": False,
     }
     (home / "kubelet.json").write_text(json.dumps(kubelet))
-    box.run("ip", "address", "add", address, "dev", "control")
+    _add_addresses(box, addresses)
     shell = "unshare", "--mount", "--uts", "sh", "-ec", START_KUBELET, "sh"
-    box.serve(name, *shell, name, home, address, images)
+    box.serve(name, *shell, name, home, ",".join(addresses), images)
 
 
 def _create_volumes(box: Sandbox, node: str = "") -> None:
