@@ -55,13 +55,13 @@ def guard(name: str) -> None:
 
 
 def hide() -> None:
+    import_module("psutil")  # it supports macOS, but only its module for Linux is installed
     for name, prefixes in HIDDEN.items():
         module = import_module(name)
         for each in [each for each in vars(module) if each.startswith((*prefixes.split(),))]:
             delattr(module, each)
     sysconfig.get_config_vars()
-    # These would look for real macOS.
-    for name in ("ctypes", "psutil", "shutil", "urllib.request", "uuid"):
+    for name in ("ctypes", "shutil", "urllib.request", "uuid"):  # these would look for real macOS
         import_module(name)
     for name in ("stat", "lstat", "readlink"):
         guard(name)
