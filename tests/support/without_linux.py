@@ -55,7 +55,6 @@ def guard(name: str) -> None:
 
 
 def hide() -> None:
-    import_module("psutil")  # it supports macOS, but only its module for Linux is installed
     for name, prefixes in HIDDEN.items():
         module = import_module(name)
         for each in [each for each in vars(module) if each.startswith((*prefixes.split(),))]:
@@ -63,6 +62,11 @@ def hide() -> None:
     sysconfig.get_config_vars()
     for name in ("ctypes", "shutil", "urllib.request", "uuid"):  # these would look for real macOS
         import_module(name)
+    # psutil supports macOS, but only its module for Linux is installed, which needs this name.
+    socket = import_module("socket")
+    socket.AF_PACKET = socket.PF_PACKET
+    import_module("psutil")
+    del socket.AF_PACKET
     for name in ("stat", "lstat", "readlink"):
         guard(name)
     fcntl = import_module("fcntl")
