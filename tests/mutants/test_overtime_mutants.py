@@ -13,6 +13,7 @@ from unisono.engine.totem.ring import Ring
 Scenario = Callable[[pytest.MonkeyPatch], None]
 stays_alone = scenarios.test_resumed_node_that_stays_alone_reports_the_loss_in_time
 slow_node = scenarios.test_slow_node_steps_down_before_the_others_move_on
+needs_slow_node = scenarios.test_majority_that_needs_a_slow_node_keeps_quorum
 CASES: list[tuple[Mutant, Scenario]] = [
     (
         Mutant(
@@ -35,6 +36,17 @@ CASES: list[tuple[Mutant, Scenario]] = [
             "pass",
         ),
         lambda _: slow_node("knet", 1, 800),
+    ),
+    (
+        Mutant(
+            "late-token-estimates-no-round-trip",
+            "A slow node asks for grants too late for the lease that a late token has shortened.",
+            Leases,
+            "on_token",
+            "2 * self._delay_ns",
+            "self._delay_ns // 2",
+        ),
+        lambda _: needs_slow_node("knet", "delay 1 480 peers=2"),
     ),
     (
         Mutant(

@@ -180,6 +180,15 @@ def test_majority_on_slow_links_keeps_quorum(transport: str, delay_ms: int) -> N
     assert not lab.losers
 
 
+@each_transport
+@pytest.mark.parametrize("fault", ["delay 1 440", "delay 1 480 peers=2", "delay 1 700 in"])
+def test_majority_that_needs_a_slow_node_keeps_quorum(transport: str, fault: str) -> None:
+    """Corosync keeps that node, and there is no time to measure its round trip before asking."""
+    lab = WatchedCluster(3, transport)
+    lab.play(fault, 1.5, "crash 3", 6)
+    assert not lab.losers
+
+
 def lose_commit_tokens(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Ring, "on_commit_token", lambda *_: None)
 

@@ -203,8 +203,8 @@ class Leases:
         self._round_trip_ns = 0
         """How long grants take to arrive, up to `ROUND_TRIP_TICKS_MAX` ticks.
 
-        `_on_grant` measures it, and a working token resets it. `expire` adds it to the term that it
-        requests. Otherwise a grant over a slow path would be nearly used up on arrival.
+        `_on_grant` measures it, a late token estimates it, and any other resets it. `expire` adds
+        it to the requested term, or a grant over a slow path would be nearly used up on arrival.
         """
 
         # -- this node as a holder, with Corosync's timers --
@@ -332,6 +332,10 @@ class Leases:
         return self._tick_ns or token_ns // (OVERTIME_TERMS_PER_TOKEN * TERM_TICKS)
 
     @property
+    def _round_trip_ns_max(self) -> int:
+        return ROUND_TRIP_TICKS_MAX * self._request_tick_ns
+
+    @property
     def _trusts_joins(self) -> bool:
         return self.is_mixed or not self._context.settings.has_leases
 
@@ -396,7 +400,9 @@ class Leases:
         if not is_installed:
             self._trust_members(now)
         elif not self._tick_ns:
-            self._round_trip_ns = 0
+            # The delay takes the time in which we would measure the round trip, so estimate that,
+            # or a majority on slow links would lose its quorum. The token may cross one only once.
+            self._round_trip_ns = min(2 * self._delay_ns, self._round_trip_ns_max)
             self._restart_timers(now)
 
     def _trust_members(self, now: Nanos) -> None:
@@ -561,7 +567,7 @@ class Leases:
 
     def _on_grant(self, node: NodeId, grant: Lease, now: Nanos) -> None:
         tick_ns = self._request_tick_ns
-        round_trip_ns = min(now - grant.requested_at, ROUND_TRIP_TICKS_MAX * tick_ns)
+        round_trip_ns = min(now - grant.requested_at, self._round_trip_ns_max)
         if not self._tick_ns:  # another failure can make quorum depend on the slowest node
             self._round_trip_ns = round_trip_ns = max(self._round_trip_ns, round_trip_ns)
         until = grant.requested_at + _usable_ns(grant.term_ns)
