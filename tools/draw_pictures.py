@@ -1,8 +1,8 @@
 """Record the images in the documentation: the demo, the simulator's report and `unisono view`.
 
-Usage: draw_pictures.py [demo] [simulator] [view]
+Usage: draw_pictures.py [demo] [simulator] [view] [store]
 
-Without arguments, all images are recorded. The two web pages require Chromium. The images show real
+Without arguments, all images are recorded. The web pages require Chromium. The images show real
 runs and are not reproducible, so run this script by hand when the output changes.
 """
 
@@ -23,7 +23,14 @@ from pathlib import Path
 from typing import Final
 
 from unisono import blocking
-from unisono.cli.demo.local_cluster import await_members, make_daemons, private_directory
+from unisono.cli.demo.local_cluster import (
+    Daemon,
+    StoreMember,
+    await_members,
+    end_lock_delay,
+    make_daemons,
+    private_directory,
+)
 from unisono.testing import Cluster, Process
 
 PROGRAM: Final = Path(sys.executable).with_name("unisono")
@@ -38,7 +45,8 @@ CHARACTER_SIZE: Final = (8.4, 18)
 MARGIN: Final = (20, 44)
 FONT: Final = "ui-monospace,SFMono-Regular,Menlo,Consolas,'DejaVu Sans Mono',monospace"
 PAGE_SIZE: Final = "1280,672"
-VIEW_SIZE: Final = "1200,1040"
+VIEW_SIZE: Final = "1200,1180"
+STORE_SIZE: Final = "1200,1330"
 VIEW_SECONDS: Final = 30
 """How long to watch the cluster before and after a node begins to hang."""
 VIEW_PAUSES: Final = 3
@@ -175,20 +183,46 @@ def screenshot_simulation(target: Path) -> None:
         screenshot(page.as_uri(), PAGE_SIZE, target)
 
 
+def start_view(stack: ExitStack, count: int) -> tuple[list[Daemon], str]:
+    """Start `count` daemons, and return them and the address of the first one's page."""
+    directory = stack.enter_context(private_directory("unisono-view-"))
+    daemons = make_daemons(directory, count, failover_ms=800)
+    for daemon in daemons:
+        stack.callback(daemon.stop)
+        daemon.start()
+    await_members(daemons)
+    command = [str(PROGRAM), "view", "--instance", str(daemons[0].directory)]
+    view = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
+    stack.callback(view.terminate)
+    assert view.stdout is not None
+    return daemons, view.stdout.readline().strip()
+
+
+def screenshot_store(target: Path) -> None:
+    """Save a screenshot of `unisono view` after the last of three members has been killed."""
+    with ExitStack() as stack:
+        daemons, address = start_view(stack, 3)
+        members = [StoreMember(daemon) for daemon in daemons]
+        for member in members:
+            stack.callback(member.stop)
+            member.start()
+        members[0].wait_until(members[0].socket.exists, "accept clients")
+        end_lock_delay(members[0].socket)
+        cluster = stack.enter_context(blocking.connect(f"unix:{members[0].socket}"))
+        stack.enter_context(cluster.lock("nightly-report"))
+        queues = [cluster.open(name, blocking.Queue) for name in ("invoices", "invoices", "mail")]
+        for step in range(10 * VIEW_SECONDS):
+            queues[step % len(queues)].put("job")
+            time.sleep(0.1)
+            if step == 8 * VIEW_SECONDS:
+                members[-1].kill()
+        screenshot(address, STORE_SIZE, target)
+
+
 def screenshot_cluster(target: Path) -> None:
     """Save a screenshot of `unisono view` after one of five nodes has hung repeatedly."""
     with ExitStack() as stack:
-        directory = stack.enter_context(private_directory("unisono-view-"))
-        daemons = make_daemons(directory, 5, failover_ms=800)
-        for daemon in daemons:
-            stack.callback(daemon.stop)
-            daemon.start()
-        await_members(daemons)
-        command = [str(PROGRAM), "view", "--instance", str(daemons[0].directory)]
-        view = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
-        stack.callback(view.terminate)
-        assert view.stdout is not None
-        address = view.stdout.readline().strip()
+        daemons, address = start_view(stack, 5)
         node = stack.enter_context(blocking.connect(daemons[0].directory))
         group = stack.enter_context(node.group("orders"))
 
@@ -208,13 +242,15 @@ def screenshot_cluster(target: Path) -> None:
 
 
 def main() -> None:
-    selected = sys.argv[1:] or ["demo", "simulator", "view"]
+    selected = sys.argv[1:] or ["demo", "simulator", "view", "store"]
     if "demo" in selected:
         (TARGET / "demo.svg").write_text(animate(record(DEMO)))
     if "simulator" in selected:
         screenshot_simulation(TARGET / "simulator.png")
     if "view" in selected:
         screenshot_cluster(TARGET / "view.png")
+    if "store" in selected:
+        screenshot_store(TARGET / "store.png")
 
 
 if __name__ == "__main__":

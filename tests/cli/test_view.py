@@ -23,7 +23,7 @@ from tests.support.cases import in_one_test
 from unisono import blocking
 from unisono._daemon.http_server import HttpError, Request
 from unisono.cli.demo.local_cluster import await_members, make_daemons, member_status
-from unisono.cli.watch.snapshot import History, Timestamp
+from unisono.cli.watch.history import History, Timestamp
 from unisono.cli.watch.view import is_loopback, serve_page
 
 SECONDS_MAX = 60
@@ -74,7 +74,8 @@ def test_only_loopback_hosts_are_accepted(host: str, is_allowed: bool) -> None:
         ("/secret/", "evil.example", 403),
         ("/secret/snapshot.json", "", 403),
         ("/", "localhost", 404),
-        ("/secret", "localhost", 404),
+        ("/secre", "localhost", 404),
+        ("/secrets", "localhost", 404),
         ("/secreT/", "localhost", 404),
         ("/secr\xe9t/", "localhost", 404),
         ("/secret/../secret/", "localhost", 404),
@@ -85,6 +86,11 @@ async def test_wrong_token_host_or_path_is_rejected(path: str, host: str, status
     with pytest.raises(HttpError) as raised:
         await HANDLER(Request("GET", path, host=host))
     assert raised.value.status == status
+
+
+async def test_url_without_its_final_slash_is_redirected() -> None:
+    response = await HANDLER(Request("GET", "/secret", host="localhost"))
+    assert (response.status, dict(response.headers)["Location"]) == (307, "/secret/")
 
 
 async def test_page_loads_no_external_resources() -> None:
@@ -173,7 +179,7 @@ def test_page_explains_earlier_fault_and_follows_recovery(tmp_path: Path) -> Non
         tab.await_text("#groups", "<img src=x", "<b id=evil>&amp;", "1 process")
         tab.await_text("#rates", "token visits")
         assert count(tab, "#evil, img") == 0
-        assert tab.evaluate("document.title") == "demo: quorate"
+        assert tab.evaluate("document.title") == "demo: ring quorate but degraded"
 
         time.sleep(max(0, resume_at - time.monotonic()))
         third.send_signal(signal.SIGCONT)
@@ -184,7 +190,7 @@ def test_page_explains_earlier_fault_and_follows_recovery(tmp_path: Path) -> Non
         assert expected_samples(query_status(first.directory))["unisono_peer_exclusions_total", "3"]
 
         first.kill()
-        tab.await_text("#error", "unknown", "running?")
+        tab.await_text("#problems", "unknown", "running?")
         parts = ("#verdict", "#nodes", "#matrix", "#groups", "#rates")
         assert [tab.text(part) for part in parts] == ["unknown"] * len(parts)
         first.start()

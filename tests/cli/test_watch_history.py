@@ -19,14 +19,9 @@ from tests.support.cases import in_one_test
 from unisono.cli.events import read_events
 from unisono.cli.target import Target
 from unisono.cli.watch import poll, view
-from unisono.cli.watch.snapshot import (
-    ALWAYS_SHOWN,
-    EVENTS_MAX,
-    GROUPS_MAX,
-    History,
-    Measurement,
-    summarize_status,
-)
+from unisono.cli.watch.history import ALWAYS_SHOWN, History
+from unisono.cli.watch.ledger import EVENTS_MAX
+from unisono.cli.watch.snapshot import GROUPS_MAX, Measurement, summarize_status
 from unisono.engine.wire.stream_protocol import STREAM_LEVELS
 
 

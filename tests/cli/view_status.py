@@ -8,7 +8,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
 from unisono._daemon.http_server import Request
-from unisono.cli.watch.snapshot import History, Timestamp
+from unisono.cli.watch.history import History, Timestamp
 from unisono.cli.watch.view import serve_page
 
 START = 1_700_000_000.0

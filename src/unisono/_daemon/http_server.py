@@ -53,6 +53,7 @@ class Response(NamedTuple):
     body: bytes
     content_type: str
     headers: tuple[tuple[str, str], ...] = ()
+    status: int = 200
 
 
 Handler: TypeAlias = Callable[[Request], Awaitable[Response]]
@@ -119,7 +120,7 @@ class Server:
             response = await self._handler(request)
         except HttpError as error:
             return _encode(error.status, Response(f"{error}\n".encode(), PLAIN_TEXT))
-        return _encode(200, response)
+        return _encode(response.status, response)
 
     async def _read_request(self, stream: socket.socket) -> Request:
         """Read the request line and headers.

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
 MERGE_SECONDS: Final = 10.0
 """Reports that begin within this time of each other can describe the same fault."""
+DURATIONS_LISTED_MAX: Final = 3
 STALE_MS: Final = 4_000
 STALE_MS_PER_NODE: Final = 100
 """Together, the age from which a peer's report is stale. Larger clusters report less often."""
@@ -44,6 +45,8 @@ class Event:
     """None if the event is ongoing, or if the nodes that could report its end are unreachable."""
     is_ongoing: bool = False
     count: int = 1
+    earlier: tuple[tuple[float, float], ...] = ()
+    """The start and the end of the occurrences before the latest, as far as they are known."""
 
     @property
     def extent(self) -> str:
@@ -53,8 +56,11 @@ class Event:
         elif self.end is None:
             extent = "end unknown"
         else:
-            seconds = self.end - self.time
-            extent = f"lasted {format_duration(seconds)}" if seconds >= 0.1 else ""
+            lengths = [end - start for start, end in (*self.earlier, (self.time, self.end))]
+            if not len(lengths) == self.count <= DURATIONS_LISTED_MAX:
+                del lengths[:-1]
+            listed = ", then ".join(map(format_duration, lengths))
+            extent = f"lasted {listed}" if max(lengths) >= 0.1 else ""
         return ", ".join(filter(None, (extent, f"{self.count} times" if self.count > 1 else "")))
 
 
@@ -63,21 +69,23 @@ def is_stale(row: MatrixRow, status: Status) -> bool:
     return row["age_ms"] > STALE_MS + STALE_MS_PER_NODE * len(status.get("nodes", ()))
 
 
-def read_events(status: Status) -> list[Event]:
-    """Return the events in a status, newest first."""
+def read_events(status: Status, remembered: Iterable[IncidentStatus] = ()) -> list[Event]:
+    """Return the events in a status, and those `remembered` from earlier ones, newest first."""
     diagnosis = status.get("diagnosis")
     if diagnosis is None:
         return []
     names, local = Names(status), status.get("node_id", 0)
     reachable = {row["node"] for row in diagnosis["matrix"] if not is_stale(row, status)}
     reachable.update(status.get("members", ()), [local])
+    current = *diagnosis["incidents"], *diagnosis["observations"]
+    ongoing = {id(x) for x in current if x["end"] is None and x["reporter"] in reachable}
     incidents = [
         incident
-        for incident in (*diagnosis["incidents"], *diagnosis["observations"])
+        for incident in (*current, *remembered)
         if incident["kind"] != Kind.NO_CONTACT or incident["end"] is None  # normal at start-up
     ]
     events = [
-        _merge(node, reports, names, local, reachable)
+        _merge(node, reports, names, local, is_ongoing=any(id(x) in ongoing for x in reports))
         for concurrent in _group_concurrent(incidents)
         for node, reports in _group_by_node(concurrent, local)
     ]
@@ -134,24 +142,34 @@ def _merge(
     reports: list[IncidentStatus],
     names: Names,
     local: int,
-    reachable: Collection[int],
+    *,
+    is_ongoing: bool,
 ) -> Event:
     # One outlier, such as the link to a node that has a fault of its own, must not speak for all.
     median = sorted(item["value"] for item in reports)[len(reports) // 2]
     lead = max(reports, key=lambda item: (item["value"] == median, item["reporter"] == local))
-    is_ongoing = any(item["end"] is None and item["reporter"] in reachable for item in reports)
-    ends = [item["end"] for item in reports if item["end"] is not None]
-    most_frequent = max(reports, key=lambda item: (item["count"], item is lead))
+    # All times come from one report. Between observers, even an instant would have a duration.
+    timed = max(
+        reports,
+        key=lambda x: (
+            x["count"],
+            (x["end"] is None) == is_ongoing,
+            "earlier" in x,
+            (x["end"] or 0) - x["last"],
+            x is lead,
+        ),
+    )
     return Event(
         kind=lead["kind"],
         is_warning=lead["severity"] == "warning",
         node=node,
         text=_describe(node, lead, reports, names),
         start=reports[0]["start"],
-        time=most_frequent["last"],
-        end=None if is_ongoing else max(ends, default=None),
+        time=timed["last"],
+        end=None if is_ongoing else timed["end"],
         is_ongoing=is_ongoing,
-        count=most_frequent["count"],
+        count=timed["count"],
+        earlier=tuple((start, end) for start, end in timed.get("earlier", ())),
     )
 
 

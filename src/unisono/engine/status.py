@@ -298,6 +298,8 @@ class IncidentStatus(TypedDict):
     detail: str
     """A phrase that can follow the node's name and a colon. It may come from a peer."""
     ring: NotRequired[RingChangeStatus]
+    earlier: NotRequired[list[list[float]]]
+    """The start and the end of the occurrences just before the latest one, oldest first."""
 
 
 class MatrixCell(TypedDict):

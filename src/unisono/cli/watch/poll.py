@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
 from unisono._base.errors import ClusterError, CsError, UnisonoError
-from unisono.cli.target import Target
-from unisono.cli.watch.snapshot import History, Timestamp
-from unisono.cli.watch.store_panel import summarize_store
+from unisono.cli.target import Reading, Target
+from unisono.cli.watch.history import History, Timestamp
+from unisono.cli.watch.store_panel import HEALTHY, summarize_store
 from unisono.engine.client.aio import node as aio
 from unisono.engine.client.daemon_status import check_ring_status, read_status
 from unisono.engine.client.discovery import status_endpoint
@@ -21,7 +21,9 @@ if TYPE_CHECKING:
     from unisono.engine.status import Status
 
 TIMEOUT_SECONDS: Final = 2
-"""Time that the live views wait for the client socket, and then for the status socket."""
+"""Time that the live views wait for a member, for the client socket and for the status socket."""
+NO_RING_STATUS: Final = "the member cannot report on its ring"
+OVERDUE: Final = "The member does not answer"
 
 
 def now() -> Timestamp:
@@ -38,7 +40,6 @@ async def poll(
             tasks.create_task(_poll_member(target, history, seconds, on_update))
             while True:
                 if target.has_daemon():
-                    history.has_ring = True
                     await _follow_daemon(target, history, seconds, on_update)
                 await asyncio.sleep(seconds)
     except ExceptionGroup as errors:  # such as a closed pipe, which the command handles
@@ -48,17 +49,36 @@ async def poll(
 async def _poll_member(
     target: Target, history: History, seconds: float, on_update: Callable[[], object]
 ) -> None:
+    def record(reading: Reading) -> None:
+        history.record_reading(reading, now())
+        if not target.has_daemon():
+            if reading.ring is not None:
+                history.record_status(reading.ring, now())
+            else:
+                history.lose_ring(NO_RING_STATUS if reading.store else "")
+            on_update()
+
+    loop, usual_seconds = asyncio.get_running_loop(), 0.0
     while True:
-        if reading := await target.read():
-            history.store = summarize_store(reading.store, reading.error, reading.outage)
-            if not target.has_daemon():
-                history.has_ring = reading.ring is not None
-                if reading.ring is None:
-                    history.record_error(reading.error or "no status of the ring", now(), "member")
-                else:
-                    history.record_status(reading.ring, now())
-                on_update()
+        # The request has a far longer timeout, until which a frozen member would look healthy.
+        # One that is slow each time, because it waits for its disk, must not come and go.
+        started, deadline = loop.time(), TIMEOUT_SECONDS + usual_seconds
+        request = asyncio.create_task(target.read())
+        try:
+            while not (await asyncio.wait([request], timeout=deadline))[0]:
+                record(Reading(None, error=OVERDUE))
+                deadline = seconds
+        finally:
+            request.cancel()
+            await asyncio.wait([request])
+        if reading := request.result():
+            record(reading)
+            usual_seconds = 0.0 if _is_well(reading) else loop.time() - started
         await asyncio.sleep(seconds)
+
+
+def _is_well(reading: Reading) -> bool:
+    return summarize_store(reading.store, reading.error, reading.outage).verdict == HEALTHY
 
 
 async def _follow_daemon(

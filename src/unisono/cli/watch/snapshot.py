@@ -1,60 +1,37 @@
 """The data that the live views display, and how it is derived from the daemon's status.
 
-A `History` records successive status responses and offers the current `Snapshot`, in which None
-means that a value is unknown. Missing keys in a response are tolerated, because the daemon may run
-a different version. This module does no I/O; the caller supplies the time.
+In a `Snapshot`, None means that a value is unknown. Missing keys in a response are tolerated,
+because the daemon may run a different version.
 """
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
-from unisono.cli.events import Event, is_stale, read_events
+from unisono._os.command import printable
+from unisono.cli.events import Event, is_stale
 from unisono.cli.health import (
     Names,
     describe_health,
     describe_own_exclusion,
     format_rejection,
     is_unhealthy,
-    rates,
     release_name,
 )
 from unisono.cli.watch.store_panel import StorePanel
-from unisono.engine.incidents import Kind
 
 if TYPE_CHECKING:
-    from unisono.engine.status import GroupMember, MatrixCell, MatrixRow, Status, TimeSeries
+    from unisono.engine.status import GroupMember, MatrixCell, MatrixRow, Status
 
-EVENTS_MAX: Final = 200
-"""Number of recent events that `unisono view` and `unisono status --watch` keep."""
 GROUPS_MAX: Final = 100
 """Maximum number of groups, and of processes per group, that the live views list."""
-RATE_WINDOW_SAMPLES: Final = 5
-"""Number of responses over which rates are averaged, to smooth them."""
 # The values from which a measurement is rated `warn` and `bad`. From the second one on, the daemon
 # records an incident.
 LATENCY_MS: Final = (25, 100)
 LOSS_PERCENT: Final = (2, 5)
 PAUSED_MS: Final = (100, 1_000)
-NOT_POLLED_YET: Final = "waiting for the first response"
-ALWAYS_SHOWN: Final = {
-    "messages cpg": "CPG messages delivered",
-    "messages batches": "message blocks delivered",
-    "ring messages sent": "ring messages sent",
-    "ring messages received": "ring messages received",
-    "ring retransmitted": "ring messages retransmitted",
-    "ring token visits": "token visits",
-    "transport bytes sent": "bytes sent",
-    "transport bytes received": "bytes received",
-}
-"""Display labels of the rates that are shown even when they are zero."""
-NEVER_SHOWN: Final = frozenset(
-    {"transport reads", "transport received", "transport sent", "transport batches sent"}
-)
-"""Packet I/O counters that are hidden because the byte rates convey the same information."""
 Level: TypeAlias = Literal["good", "warn", "bad"]
 
 
@@ -64,17 +41,42 @@ class Snapshot:
 
     time: float
     """The time of the last update, in seconds since the Unix epoch."""
+    summary: Summary
     error: str
-    """The reason why `daemon` is None, or an empty string if the daemon is responding."""
+    """The reason why `daemon` is None, unless the store's problems give it."""
     daemon: Daemon | None
     rates: dict[str, float] | None
     """Rates per second, or None until there are two responses to compare."""
     events: tuple[Event, ...]
-    """Recent events, newest first."""
-    store: StorePanel | None = None
+    """Recent events of the ring and the store, newest first."""
+    names: dict[int, str]
+    """The last known name of each node."""
+    series: Series
+    series_origin: str
+    """The name of the node that has measured `series`."""
+    store: StorePanel | None
     """None if there is no member."""
-    has_ring: bool = True
-    """False if only a member is observed, and it has not reported on its ring."""
+    store_series: Series
+
+
+@dataclass(frozen=True, slots=True)
+class Summary:
+    """The verdicts on the ring and the store, of which one that is not observed is None."""
+
+    name: str
+    ring: str | None
+    """`quorate`, `quorate but degraded`, `no quorum` or `unknown`."""
+    store: str | None
+    problems: tuple[str, ...]
+    """Those of the ring come first, since they can explain those of the store."""
+
+
+@dataclass(frozen=True, slots=True)
+class Series:
+    """The lines of graphs, by name. Each has a value, or None, for each time."""
+
+    time: list[float]
+    lines: dict[str, list[float | None]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,7 +99,6 @@ class Daemon:
     groups: tuple[Group, ...] | None
     groups_total: int
     warnings: tuple[str, ...]
-    series: TimeSeries | None
     ring_level: int | None = None
 
 
@@ -163,126 +164,6 @@ class Measurement:
     level: Level
 
 
-# -- successive responses --------------------------------------------------------------------------
-
-
-class Timestamp(NamedTuple):
-    """A point in time on both the wall clock and the monotonic clock."""
-
-    wall: float
-    """Seconds since the Unix epoch, for display."""
-    monotonic: float
-    """Seconds on the monotonic clock, for rates."""
-
-
-class _Sample(NamedTuple):
-    monotonic: float
-    status: Status
-
-
-class History:
-    """The recent status responses of one daemon, and the times when it gave none.
-
-    Events come from the daemon's incident history. This class adds only what the daemon cannot
-    know: that it did not respond, and what it had reported before it restarted.
-    """
-
-    __slots__ = (
-        "_daemon", "_earlier", "_error", "_events", "_last", "_now", "_outage", "_samples",
-        "has_ring", "store",
-    )  # fmt: skip
-
-    def __init__(self, now: Timestamp) -> None:
-        self.store: StorePanel | None = None
-        self.has_ring = True
-        self._now = now
-        self._error = NOT_POLLED_YET
-        self._daemon: Daemon | None = None
-        self._last: Status | None = None
-        """The latest response, which is kept during an outage."""
-        self._samples: deque[_Sample] = deque(maxlen=RATE_WINDOW_SAMPLES)
-        """Consecutive responses from one incarnation of the daemon."""
-        self._events: list[Event] = []
-        """The events in the latest response."""
-        self._earlier: deque[Event] = deque(maxlen=EVENTS_MAX)
-        """Past outages, and what earlier incarnations of the daemon observed."""
-        self._outage: Event | None = None
-
-    def record_status(self, status: Status, now: Timestamp) -> None:
-        """Record a status response."""
-        if self._last is not None and _is_restarted(self._last, status):
-            self._samples.clear()
-            self._earlier.extend(map(_unconfirmed, reversed(_own_events(self._last))))
-        if self._outage is not None:
-            self._earlier.append(replace(self._outage, end=now.wall, is_ongoing=False))
-        self._now, self._error, self._outage, self._last = now, "", None, status
-        self._daemon, self._events = summarize_status(status), read_events(status)
-        self._samples.append(_Sample(now.monotonic, status))
-
-    def record_error(self, reason: str, now: Timestamp, source: str = "daemon") -> None:
-        """Record a failed attempt to query the ring's status."""
-        if self._outage is None:
-            text = f"no response from the {source}: {reason}"
-            self._outage = Event("outage", True, None, text, now.wall, now.wall, None, True)
-            self._events = list(map(_unconfirmed, self._events))
-        self._now, self._error, self._daemon = now, reason, None
-        self._samples.clear()
-
-    @property
-    def snapshot(self) -> Snapshot:
-        """The current state of the cluster, as far as it is known."""
-        events = [*filter(None, [self._outage]), *self._events, *self._earlier]
-        events.sort(key=_importance, reverse=True)
-        kept = events[:EVENTS_MAX]
-        recent = tuple(sorted(kept, key=lambda event: event.time, reverse=True))
-        return Snapshot(
-            self._now.wall,
-            self._error,
-            self._daemon,
-            self._rates(),
-            recent,
-            self.store,
-            self.has_ring,
-        )
-
-    def _rates(self) -> dict[str, float] | None:
-        if len(self._samples) < 2:
-            return None
-        first, last = self._samples[0], self._samples[-1]
-        measured = rates(first.status, last.status, last.monotonic - first.monotonic)
-        fixed_rates = {text: measured.pop(name, 0.0) for name, text in ALWAYS_SHOWN.items()}
-        return fixed_rates | {
-            name: rate for name, rate in measured.items() if name not in NEVER_SHOWN
-        }
-
-
-def _importance(event: Event) -> tuple[bool, bool, float]:
-    """Rank events so that neither later ones nor a busy host's short pauses displace a fault."""
-    return event.is_ongoing, event.kind != Kind.SHORT_PAUSE, event.time
-
-
-def _is_restarted(before: Status, after: Status) -> bool:
-    old, new = before.get("daemon", {}), after.get("daemon", {})
-    is_younger = new.get("uptime_seconds", 0) < old.get("uptime_seconds", 0)
-    return is_younger or old.get("pid") != new.get("pid")  # in a container, the PID may repeat
-
-
-def _own_events(status: Status) -> list[Event]:
-    """Return what the daemon itself observed. Its peers report the rest again after a restart."""
-    if "diagnosis" not in status:
-        return []
-    diagnosis = status["diagnosis"].copy()
-    local = status.get("node_id")
-    diagnosis["incidents"] = [item for item in diagnosis["incidents"] if item["reporter"] == local]
-    diagnosis["observations"] = []
-    return read_events({**status, "diagnosis": diagnosis})
-
-
-def _unconfirmed(event: Event) -> Event:
-    """Return an event without the claim that it is still going on."""
-    return replace(event, is_ongoing=False)
-
-
 # -- one response ----------------------------------------------------------------------------------
 
 
@@ -301,15 +182,14 @@ def summarize_status(status: Status) -> Daemon:
         state=daemon.get("state", ""),
         ring=daemon.get("ring") or _format_ring(status),
         quorate=bool(status.get("quorate")),
-        quorum_reason=_quorum_reason(status),
+        quorum_reason=printable(_quorum_reason(status)),
         votes_needed=status["votes"]["quorum"] if "votes" in status else None,
         transport=transport.get("kind", ""),
         measures_links="peers" in transport,
         nodes=tuple(_nodes(status)),
         groups=listed if "groups" in status else None,
         groups_total=len(groups) + status.get("groups_left_out", 0),
-        warnings=tuple(_warnings(status)),
-        series=status["diagnosis"]["series"] if "diagnosis" in status else None,
+        warnings=tuple(map(printable, _warnings(status))),
         ring_level=status.get("ring_level"),
     )
 
@@ -329,7 +209,9 @@ def _quorum_reason(status: Status) -> str:
 def _group(name: str, processes: list[GroupMember]) -> Group:
     listed = processes[:GROUPS_MAX]
     return Group(
-        name, len(processes), tuple(f"{member['node']}:{member['pid']}" for member in listed)
+        printable(name),
+        len(processes),
+        tuple(f"{member['node']}:{member['pid']}" for member in listed),
     )
 
 

@@ -9,6 +9,7 @@ import signal
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from math import ceil
 from typing import Final
 
 from rich.console import Console, Group
@@ -19,8 +20,9 @@ from unisono._os.command import EXIT_INTERRUPTED, printable
 from unisono.cli.events import format_event, without_short_pauses
 from unisono.cli.health import format_duration
 from unisono.cli.target import Target
+from unisono.cli.watch.history import History
 from unisono.cli.watch.poll import now, poll
-from unisono.cli.watch.snapshot import Daemon, History, Link, Node, Snapshot
+from unisono.cli.watch.snapshot import Daemon, Link, Node, Snapshot
 from unisono.cli.watch.store_panel import format_panel
 
 STYLE_OK: Final = "green"
@@ -70,35 +72,37 @@ async def _watch(target: Target, seconds: float, console: Console) -> None:
 
 
 def render(snapshot: Snapshot, console: Console, *, is_plain: bool = False) -> list[Text]:
-    """Return the lines of one screen. The store comes first, but leaves some room for the ring."""
+    """Return the lines of one screen: both verdicts first, and the events last."""
     height = PLAIN_HEIGHT if is_plain else console.height
-    lines = []
+    lines = list(_head(snapshot, console)) if snapshot.summary.ring else []
     for text in format_panel(snapshot.store, height // LINES_PER_LOCK) if snapshot.store else ():
         is_problem = text.startswith("PROBLEM")
         lines += (
             _wrap(Text(text, STYLE_ERROR), console, console.width) if is_problem else [Text(text)]
         )
-    if snapshot.has_ring:
-        del lines[height - RING_LINES_MIN :]
-        lines += _ring(snapshot, console, height - len(lines), is_plain=is_plain)
+    events = _events(snapshot, console)[: PLAIN_EVENT_LINES_MAX if is_plain else height]
+    if snapshot.store:
+        ring_lines = RING_LINES_MIN if snapshot.summary.ring else 0
+        del lines[max(height // 2, height - ring_lines - min(len(events), height // 6)) :]
+    lines += (
+        _ring(snapshot, events, console.width, height - len(lines))
+        if snapshot.summary.ring
+        else events
+    )
     for line in lines:
         line.rstrip()
         line.truncate(console.width, overflow="ellipsis")
     return lines[:height]
 
 
-def _ring(snapshot: Snapshot, console: Console, height: int, *, is_plain: bool) -> list[Text]:
+def _ring(snapshot: Snapshot, events: list[Text], width: int, height: int) -> list[Text]:
     """Reserve a third for events. The nodes come next, then more events, then the rates."""
     daemon = snapshot.daemon
-    head = list(_head(snapshot, console))
-    events = _events(snapshot, console)[: PLAIN_EVENT_LINES_MAX if is_plain else height]
-    traffic = [_groups(daemon), *_rates(snapshot.rates, console.width)]
+    traffic = [_groups(daemon), *_rates(snapshot.rates, width)]
     brief = 2  # the groups and the first line of rates
-    room = height - len(head) - brief - min(len(events), height // 3)
-    nodes = _nodes(daemon, room)
-    room = height - len(head) - len(nodes)
-    traffic = traffic[: max(brief, room - len(events))]
-    return [*head, *nodes, *traffic, *events][:height]
+    nodes = _nodes(daemon, height - brief - min(len(events), ceil(height / 3)))
+    traffic = traffic[: max(brief, height - len(nodes) - len(events))]
+    return [*nodes, *traffic, *events]
 
 
 def _head(snapshot: Snapshot, console: Console) -> Iterator[Text]:
@@ -106,14 +110,15 @@ def _head(snapshot: Snapshot, console: Console) -> Iterator[Text]:
     line = Text().append(time.strftime("%H:%M:%S  ", time.localtime(snapshot.time)), STYLE_DIM)
     if daemon is None:
         yield line.append("cluster state unknown", STYLE_ERROR)
-        yield from Text(printable(snapshot.error), STYLE_ERROR).wrap(console, console.width)
+        if snapshot.error:
+            yield from Text(snapshot.error, STYLE_ERROR).wrap(console, console.width)
         return
     line.append(
         printable(daemon.cluster) or ("ring" if snapshot.store else "(unnamed cluster)"), "bold"
     )
     quorum_text, style = ("quorate", STYLE_OK) if daemon.quorate else ("NO QUORUM", STYLE_ERROR)
     line.append("  ").append(quorum_text, style)
-    line.append(f": {printable(daemon.quorum_reason)}" if daemon.quorum_reason else "")
+    line.append(f": {daemon.quorum_reason}" if daemon.quorum_reason else "")
     yield from line.wrap(console, console.width)
     yield Text(
         f"seen from {daemon.name}, ring {daemon.ring} {daemon.state}, "
@@ -121,7 +126,7 @@ def _head(snapshot: Snapshot, console: Console) -> Iterator[Text]:
         STYLE_DIM,
     )
     for warning in daemon.warnings[:WARNINGS_SHOWN_MAX]:
-        yield from _wrap(Text(printable(warning), STYLE_ERROR), console, console.width)
+        yield from _wrap(Text(warning, STYLE_ERROR), console, console.width)
 
 
 def _wrap(text: Text, console: Console, width: int) -> list[Text]:
@@ -206,7 +211,7 @@ def _link(link: Link) -> Text:
 def _groups(daemon: Daemon | None) -> Text:
     if daemon is None or daemon.groups is None:
         return _heading("groups", UNKNOWN)
-    listed = ", ".join(f"{printable(group.name)} ({group.size})" for group in daemon.groups)
+    listed = ", ".join(f"{group.name} ({group.size})" for group in daemon.groups)
     return _heading("groups").append(f"  {daemon.groups_total}: {listed}" if listed else "  none")
 
 

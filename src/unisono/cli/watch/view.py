@@ -10,7 +10,6 @@ import ipaddress
 import json
 import secrets
 import signal
-import time
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from hmac import compare_digest
@@ -18,13 +17,15 @@ from importlib.resources import files
 from typing import Any, Final
 
 from unisono._base.errors import UnisonoError
-from unisono._daemon.http_server import Handler, HttpError, Request, Response, Server
+from unisono._base.text import format_command
+from unisono._daemon.http_server import PLAIN_TEXT, Handler, HttpError, Request, Response, Server
 from unisono._os.command import EXIT_FAILED, CommandParser, report_error
 from unisono._os.linux.listen_socket import UNIX, Listener
 from unisono.cli.events import Event
 from unisono.cli.target import Target, add_target, report_absence
+from unisono.cli.watch.history import History
 from unisono.cli.watch.poll import now, poll
-from unisono.cli.watch.snapshot import History, Snapshot
+from unisono.cli.watch.snapshot import Snapshot
 from unisono.store.commands.client_command import check_url
 
 TOKEN_BYTES: Final = 16
@@ -109,9 +110,9 @@ async def _serve(target: Target, listener: Listener) -> None:
 
 def _format_address(address: str, token: str) -> str:
     if address.startswith(UNIX):
-        path = address.removeprefix(UNIX)
+        tunnel = format_command("ssh -L", f"8080:{address.removeprefix(UNIX)}")
         return (
-            f"{address} serves /{token}/\nFrom another machine: ssh -L 8080:{path} THIS-MACHINE, "
+            f"{address} serves /{token}/\nFrom another machine: {tunnel} THIS-MACHINE, "
             f"then open http://localhost:8080/{token}/"
         )
     return f"{address}/{token}/\nOpen this address in a browser. Press Ctrl-C to stop."
@@ -131,9 +132,11 @@ def serve_page(token: str, get_snapshot: Callable[[], Snapshot]) -> Handler:
         if not is_loopback(request.host):
             raise HttpError(403, "host not allowed: use the URL that `unisono view` printed")
         start = f"/{token}/"
-        prefix = request.path[: len(start)]
+        prefix = f"{request.path}/"[: len(start)]
         if not compare_digest(prefix.encode("latin-1"), start.encode()):
             raise HttpError(404, "invalid token: use the URL that `unisono view` printed")
+        if len(request.path) < len(start):  # the page's relative links need the final slash
+            return Response(b"", PLAIN_TEXT, (("Location", start), *_HEADERS), status=307)
         if request.path == start + SNAPSHOT_FILE:
             return _snapshot_response(get_snapshot())
         if request.path not in contents:
@@ -144,7 +147,7 @@ def serve_page(token: str, get_snapshot: Callable[[], Snapshot]) -> Handler:
 
 
 def _snapshot_response(snapshot: Snapshot) -> Response:
-    body = json.dumps({**_as_json(snapshot), "now": time.time()}, default=_as_json)
+    body = json.dumps(snapshot, default=_as_json)
     return Response(body.encode(), "application/json", _HEADERS)
 
 

@@ -16,6 +16,7 @@ from unisono.engine.incidents import Kind
 
 INCIDENTS_MAX: Final = 256
 DETAIL_CHARACTERS_MAX: Final = 300
+EARLIER_MAX: Final = 8
 MERGE_NS: Final = 60 * SECOND
 """An incident that recurs within this time of its end counts as a repetition."""
 _MERGE_NS_BY_KIND: Final[dict[str, int]] = {
@@ -61,6 +62,8 @@ class Incident:
     revision: int = 0
     """The history's change counter as of the last change to this incident."""
     ring: RingChange | None = None
+    earlier: tuple[tuple[int, int], ...] = ()
+    """The start and the end of the occurrences just before the latest one. Peers are not told."""
 
 
 class History:
@@ -90,6 +93,7 @@ class History:
             incident = Incident(self._revision + 1, subject, now, now, None)
             self._add(incident)
         elif incident.end is not None:
+            incident.earlier = (*incident.earlier, (incident.last, incident.end))[-EARLIER_MAX:]
             incident.last, incident.end = now, None
             incident.count += 1
         elif value <= incident.value and (value or detail == incident.detail):

@@ -683,6 +683,8 @@ def incident_status(
         "value": incident.value,
         "detail": incident.detail,
     }
+    if incident.earlier:
+        status["earlier"] = [[wall(start), wall(end)] for start, end in incident.earlier]
     if ring is not None:
         status["ring"] = {
             "members": list(ring.members),

@@ -8,7 +8,7 @@ member packs as it sees fit, so no command may depend on it.
 
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator, MutableMapping
-from itertools import chain, islice, takewhile
+from itertools import chain, islice, takewhile, zip_longest
 from operator import methodcaller
 from typing import Final
 from weakref import ref
@@ -38,7 +38,7 @@ _RUNNING_COST: Final = 16
 _EPOCH_BYTES: Final = 256 * KIB
 """Histories age by the growth of all histories, in units so coarse that few writes reorder them."""
 _EPOCH_KEY_BYTES: Final = 8
-_DUE_KEY_BYTES: Final = 8
+_RANK_BYTES: Final = 8
 _NO_JOBS: Final = JobCounts()
 
 
@@ -296,6 +296,8 @@ class QueueIndex:
         self._names, self._with_dead = SortedList(), SortedList()
         self._by_age = SortedList()
         """The due time and name of each queue that has a ready job."""
+        self._by_depth = SortedList()
+        """The same queues, first those with the most ready jobs."""
 
     def update(self, name: bytes, old: JobCounts | None, new: JobCounts | None) -> None:
         """Record a change of a queue. None means that it does not exist."""
@@ -309,28 +311,41 @@ class QueueIndex:
         self._dead += new.dead - old.dead
         if bool(old.dead) != bool(new.dead):
             (self._with_dead.add if new.dead else self._with_dead.remove)(name)
+        if old.ready != new.ready:
+            if old.ready:
+                self._by_depth.remove(_rank_depth(old.ready, name))
+            if new.ready:
+                self._by_depth.add(_rank_depth(new.ready, name))
         if old.due_at != new.due_at:
             if old.due_at is not None:
-                self._by_age.remove(old.due_at.to_bytes(_DUE_KEY_BYTES) + name)
+                self._by_age.remove(old.due_at.to_bytes(_RANK_BYTES) + name)
             if new.due_at is not None:
-                self._by_age.add(new.due_at.to_bytes(_DUE_KEY_BYTES) + name)
+                self._by_age.add(new.due_at.to_bytes(_RANK_BYTES) + name)
 
     @property
     def totals(self) -> JobCounts:
         """The jobs of all queues."""
         oldest = next(self._by_age.starting_at(b""), None)
-        due_at = None if oldest is None else int.from_bytes(oldest[:_DUE_KEY_BYTES])
+        due_at = None if oldest is None else int.from_bytes(oldest[:_RANK_BYTES])
         return JobCounts(self._ready, self._delayed, self._reserved, self._dead, due_at)
 
     def select(self, prefixes: tuple[bytes, ...], count: int) -> list[bytes]:
         """Return up to `count` names with one of `prefixes`, first those that need attention."""
-        oldest = (key[_DUE_KEY_BYTES:] for key in islice(self._by_age.starting_at(b""), count // 2))
-        names = chain(
-            islice(_list_matches(self._with_dead, prefixes), count // 2),
-            (name for name in oldest if name.startswith(prefixes)),
-            islice(_list_matches(self._names, prefixes), count),
-        )
+
+        def list_first(ranking: SortedList) -> Iterator[bytes]:
+            names = (key[_RANK_BYTES:] for key in islice(ranking.starting_at(b""), count))
+            return (name for name in names if name.startswith(prefixes))
+
+        # The three kinds take turns, so that none of them can fill the list.
+        dead = islice(_list_matches(self._with_dead, prefixes), count)
+        turns = zip_longest(dead, list_first(self._by_age), list_first(self._by_depth))
+        urgent = (name for turn in turns for name in turn if name is not None)
+        names = chain(urgent, islice(_list_matches(self._names, prefixes), count))
         return [*dict.fromkeys(names)][:count]
+
+
+def _rank_depth(ready: int, name: bytes) -> bytes:
+    return (-ready).to_bytes(_RANK_BYTES, signed=True) + name
 
 
 def _list_matches(names: SortedList, prefixes: tuple[bytes, ...]) -> Iterator[bytes]:

@@ -56,62 +56,64 @@ function graph({ id, title, unit, floor, lines, isBars }, times, span) {
     html("figcaption", { class: "legend" }, ...keys));
 }
 
-export function graphs({ series, nodes, name }, now) {
-  if (!series?.time.length) return [note("No measurements for the graphs yet.")];
-  const names = new Map(nodes.map((node) => [node.node_id, node.name]));
-  const hasSeveral = series.links.some(({ link }) => link !== series.links[0].link);
-  const perLink = (column, divisor) => series.links.map((link) => ({
-    name: `to ${names.get(link.node) ?? `node ${link.node}`}${hasSeveral ? ` link ${link.link}` : ""}`,
-    values: link[column].map((value) => (value === null ? null : value / divisor)),
+export function graphs({ series, series_origin, names, time }) {
+  if (!series.time.length) return [note("No measurements for the graphs yet.")];
+  const links = Object.entries(series.lines).map(([key, values]) => [values, ...key.split(" ")]).filter((line) => line.length > 2);
+  const hasSeveral = new Set(links.map((line) => line.at(-1))).size > 1;
+  const perLink = (wanted, divisor) => links.filter(([, column]) => column === wanted).map(([values, , node, link]) => ({
+    name: `to ${names[node] ?? `node ${node}`}${hasSeveral ? ` link ${link}` : ""}`,
+    values: values.map((value) => (value === null ? null : value / divisor)),
   }));
-  const local = (values) => [{ name: `on ${name}`, values }];
-  const span = period(series.time[0], now);
+  const local = (column) => [{ name: `on ${series_origin}`, values: series.lines[column] ?? [] }];
+  const span = period(series.time[0], time);
   return [
     { id: "latency", title: "Latency", unit: "ms", floor: 1, lines: perLink("latency_us", 1000) },
     { id: "loss", title: "Loss", unit: "%", floor: 10, lines: perLink("loss_percent", 1) },
-    { id: "messages", title: "Ring messages", unit: "per second", floor: 10, lines: local(series.messages_per_second) },
-    { id: "pauses", title: "Pauses", unit: "ms", floor: 200, lines: local(series.paused_ms), isBars: true },
+    { id: "messages", title: "Ring messages", unit: "per second", floor: 10, lines: local("messages_per_second") },
+    { id: "pauses", title: "Pauses", unit: "ms", floor: 200, lines: local("paused_ms"), isBars: true },
   ].filter(({ lines }) => lines.length).map((definition) => graph(definition, series.time, span));
 }
 
-/* `samples` are pairs of a time and the store's figures, which are missing during an outage. */
-export function storeGraphs(samples) {
-  const times = samples.map(([time]) => time);
-  const lines = (names, suffix = "") => names
-    .map((name) => ({ name, values: samples.map(([, sample]) => sample?.[name + suffix] ?? null) }))
-    .filter(({ name }) => samples.some(([, sample]) => sample && name + suffix in sample));
+export function storeGraphs(series, now) {
+  if (!Object.keys(series.lines).length) return [];
+  const lines = (names, suffix = "") => names.map((name) => ({ name, values: series.lines[name + suffix] })).filter(({ values }) => values);
   return [
     { id: "store-requests", title: "Requests", unit: "per second", floor: 10, lines: lines(["reads", "writes"]) },
     { id: "store-latency", title: "Median latency", unit: "ms", floor: 1, lines: lines(["reads", "writes"], "_ms") },
     { id: "store-space", title: "Space in use", unit: "%", floor: 100, lines: lines(["quota", "budget", "volume", "memory"]) },
     { id: "store-jobs", title: "Jobs", unit: "in all queues", floor: 10, lines: lines(["ready", "dead"]) },
-  ].map((definition) => graph(definition, times, period(times[0], times.at(-1))));
+  ].map((definition) => graph(definition, series.time, period(series.time[0], now)));
 }
 
 /* -- timeline ---------------------------------------------------------------------------------- */
 
 export const severity = (event) => (!event.is_warning ? "info" : event.is_ongoing ? "bad" : "warn");
 
-/* Return the mark at the latest occurrence, and a band for the whole period that it belongs to. */
+/* Return a mark and a band for each occurrence. Of one whose end is not known, only the mark. */
 function marks(event, span) {
-  const end = event.is_ongoing ? span.end : event.end ?? event.time;
-  const [left, at, right] = [event.start, event.time, end].map(span.position);
-  const title = `${clock(event.time)} ${event.text}${event.extent && ` (${event.extent})`}`;
-  return svg("g", { class: severity(event) },
-    svg("title", {}, title),
-    svg("rect", { x: `${left}%`, width: `${Math.max(0, right - left)}%`, y: "20%", height: "60%" }),
-    svg("line", { x1: `${at}%`, x2: `${at}%`, y1: "5%", y2: "95%" }));
+  const latest = [event.time, event.is_ongoing ? span.end : event.end ?? event.time];
+  const first = event.count > event.earlier.length + 1 ? [[event.start, event.start]] : [];
+  return [...first, ...event.earlier, latest].filter(([, end]) => end >= span.from).map((occurrence) => {
+    const [left, right] = occurrence.map(span.position);
+    return svg("g", { class: severity(occurrence === latest ? event : { ...event, is_ongoing: false }) },
+      svg("title", {}, `${clock(occurrence[0])} ${event.text}${event.extent && ` (${event.extent})`}`),
+      svg("rect", { x: `${left}%`, width: `${Math.max(0, right - left)}%`, y: "20%", height: "60%" }),
+      svg("line", { x1: `${left}%`, x2: `${left}%`, y1: "5%", y2: "95%" }));
+  });
 }
 
-/* Return a lane for the cluster and one for each node that had a problem in the last `seconds`. */
+const laneOf = (event) => (event.kind.startsWith("store_") ? "Store" : event.node ?? "Cluster");
+
+/* Return lanes for the cluster, the store and each node that had a problem in the last `seconds`. */
 export function timeline(events, names, now, seconds) {
   const recent = events.filter((event) => event.is_ongoing || (event.end ?? event.time) >= now - seconds);
   if (!recent.length) return [note("No incidents in this period.")];
   const span = period(Math.max(now - seconds, Math.min(...recent.map((event) => event.start))), now);
   const troubled = new Set(recent.filter((event) => event.is_warning && event.node).map((event) => event.node));
-  const lanes = [null, ...[...troubled].sort((a, b) => a - b)].flatMap((node) => [
-    html("span", { class: "lane" }, node === null ? "Cluster" : names.get(node) ?? `node ${node}`),
-    svg("svg", {}, ...recent.filter((event) => event.node === node).reverse().map((event) => marks(event, span))),
+  const general = ["Cluster", "Store"].filter((lane) => recent.some((event) => laneOf(event) === lane));
+  const lanes = [...general, ...[...troubled].sort((a, b) => a - b)].flatMap((lane) => [
+    html("span", { class: "lane" }, general.includes(lane) ? lane : names[lane] ?? `node ${lane}`),
+    svg("svg", { "data-lane": lane }, ...recent.filter((event) => laneOf(event) === lane).reverse().flatMap((event) => marks(event, span))),
   ]);
   return [...lanes, timeAxis(span)];
 }

@@ -15,7 +15,14 @@ export const html = (tag, attributes = {}, ...children) =>
 export const svg = (tag, attributes = {}, ...children) =>
   fill(document.createElementNS(SVG_NAMESPACE, tag), attributes, children);
 
-export const note = (text, tag = "p") => html(tag, { class: "unknown" }, text);
+export const note = (text, tag = "p") => html(tag, { class: "unknown" }, ...prose(text));
+
+/* Return the parts of a message, in which backticks enclose commands. */
+export const prose = (text) =>
+  text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? html("code", {}, part) : part));
+
+/* Rewriting the same text would drop a selection, and make a screen reader repeat it. */
+export const setText = (element, text) => update(element, [document.createTextNode(text)]);
 
 /* Give `parent` these children. Existing nodes are patched instead of being replaced, which
    preserves the focus, the selection, the scroll position and any open tooltip. */

@@ -1,20 +1,19 @@
 /* The `unisono view` page: fetches a snapshot every second and redraws what has changed. */
 
 import { graphs, severity, timeline } from "./charts.js";
-import { $, clock, duration, html, note, update } from "./dom.js";
+import { $, clock, duration, html, note, prose, setText, update } from "./dom.js";
 import { METRICS, countPoorLinks, isLarge, matrix, matrixLegend } from "./matrix.js";
 import { drawStore } from "./store.js";
 
 const POLL_INTERVAL_MS = 1000;
-const TIMEOUT_MS = 5000;
+const TIMEOUT_MS = 3000;
 const RANGES = { "10 min": 600, "1 h": 3600, All: Infinity };
 const STATE_CLASSES = { member: "member", suspect: "suspect" };
+const VERDICT_CLASSES = { quorate: "ok", healthy: "ok", "quorate but degraded": "warn", degraded: "warn" };
+const NO_SERVER = "`unisono view` has exited or is not responding";
 
 const selected = { metrics: "latency_ms", ranges: "1 h" };
-let last = { daemon: null, rates: null, events: [], error: "", time: 0, now: 0 };
-/* The names are kept while the daemon is not responding. */
-let clusterName = "Cluster";
-let nodeNames = new Map();
+let last = null;
 
 /* -- components -------------------------------------------------------------------------------- */
 
@@ -29,7 +28,7 @@ function node({ node_id, name, is_local, state, cause, addresses, release }) {
 function event(data) {
   const since = data.count > 1 ? ` since ${clock(data.start)}` : "";
   return html("li", { class: severity(data) },
-    html("time", {}, clock(data.time)), html("span", {}, data.text), html("small", {}, data.extent + since));
+    html("time", {}, clock(data.time)), html("span", {}, ...prose(data.text)), html("small", {}, data.extent + since));
 }
 
 function group({ name, size, processes }) {
@@ -49,56 +48,74 @@ function buttons(id, values, label) {
 
 /* -- page -------------------------------------------------------------------------------------- */
 
-function drawHead({ daemon, error, time, now }) {
-  const verdict = daemon ? (daemon.quorate ? "quorate" : "no quorum") : "unknown";
-  $("cluster").textContent = clusterName;
-  $("verdict").textContent = verdict;
-  $("verdict").className = `verdict ${!daemon ? "" : daemon.quorate ? "ok" : "failed"}`;
-  document.title = `${clusterName}: ${verdict}`;
-  const lost = daemon && !daemon.quorate ? `No quorum: ${daemon.quorum_reason}` : "";
-  $("error").textContent = error ? `Cluster state unknown: ${error}` : lost;
-  $("error").hidden = !$("error").textContent;
+function drawSummary({ name, ring, store, problems }) {
+  setText($("cluster"), name);
+  for (const [part, id, verdict] of [["ring-part", "verdict", ring], ["store-part", "store-verdict", store]]) {
+    $(part).hidden = !verdict;
+    setText($(id), verdict ?? "");
+    $(id).className = `verdict ${VERDICT_CLASSES[verdict] ?? "failed"}`;
+  }
+  update($("problems"), problems.map((text) => html("li", {}, ...prose(text))));
+  $("problems").hidden = !problems.length;
+  const parts = [ring && (ring === "no quorum" ? ring : `ring ${ring}`), store && `store ${store}`];
+  const title = `${name}: ${parts.filter(Boolean).join(", ")}`;
+  if (document.title !== title) document.title = title;
+}
+
+function drawFacts({ daemon }) {
   const facts = !daemon ? [] : [daemon.quorate && daemon.quorum_reason,
     daemon.votes_needed && `quorum is ${daemon.votes_needed}`, `seen from ${daemon.name}`,
     `ring ${daemon.ring} ${daemon.state}`, daemon.ring_level != null && `ring level ${daemon.ring_level}`,
     `transport ${daemon.transport}`,
     `release ${daemon.version} up ${duration(daemon.uptime_seconds)}`];
-  if (now - time > 2) facts.push(`last response ${duration(now - time)} ago`);
   update($("facts"), facts.filter(Boolean).map((fact) => html("span", {}, fact)));
-  update($("warnings"), (daemon?.warnings ?? []).map((text) => html("li", {}, text)));
-  $("warnings").hidden = !daemon?.warnings.length;
 }
 
-function drawLinks({ daemon, time }) {
+function drawGroups({ daemon }) {
+  const groups = daemon?.groups;
+  const omitted = groups ? daemon.groups_total - groups.length : 0;
+  const reason = groups?.length ? "`unisono status` lists more" : "these credentials may not read their names";
+  const rest = omitted ? `${omitted} not listed: ${reason}` : !groups ? "unknown" : !groups.length && "none";
+  update($("groups"), [rest && note(rest, "li"), ...(groups ?? []).map(group)].filter(Boolean));
+  setText($("groups-total"), groups ? `${daemon.groups_total},` : "");
+}
+
+function drawLinks(snapshot) {
+  const { daemon } = snapshot;
   buttons("metrics", daemon?.measures_links ? Object.keys(METRICS) : [], (metric) => {
     const count = countPoorLinks(daemon, metric);
     return METRICS[metric].title + (count ? ` △ ${count}` : "");
   });
   update($("matrix"), [daemon ? matrix(daemon, selected.metrics) : note("unknown")]);
-  $("matrix-legend").textContent = matrixLegend(daemon, selected.metrics);
-  update($("graphs"), daemon ? graphs(daemon, time) : []);
+  $("matrix").style.setProperty("--name-length", Math.max(0, ...Object.values(snapshot.names).map((name) => name.length)));
+  setText($("matrix-legend"), matrixLegend(daemon, selected.metrics));
+  update($("graphs"), graphs(snapshot));
 }
 
 function draw(snapshot) {
   last = snapshot;
-  const { daemon, rates, events, time } = snapshot;
-  if (daemon) {
-    clusterName = daemon.cluster || (snapshot.store ? "Ring" : "(unnamed cluster)");
-    nodeNames = new Map(daemon.nodes.map(({ node_id, name }) => [node_id, name]));
-  }
-  drawHead(snapshot);
-  drawStore(snapshot.store);
-  $("ring").hidden = snapshot.has_ring === false;
+  const { summary, daemon, rates, events, names, time } = snapshot;
+  drawSummary(summary);
+  $("ring").hidden = $("nodes").hidden = !summary.ring;
   $("nodes").className = daemon && isLarge(daemon) ? "compact" : "";
   update($("nodes"), daemon ? daemon.nodes.map(node) : [note("unknown", "li")]);
-  drawLinks(snapshot);
   buttons("ranges", Object.keys(RANGES), String);
-  update($("timeline"), timeline(events, nodeNames, time, RANGES[selected.ranges]));
+  update($("timeline"), timeline(events, names, time, RANGES[selected.ranges]));
   update($("events"), events.map(event));
-  const groups = daemon?.groups;
-  update($("groups"), groups?.length ? groups.map(group) : [note(groups ? "none" : "unknown", "li")]);
-  $("groups-total").textContent = groups ? `${daemon.groups_total},` : "";
+  drawStore(snapshot);
+  drawFacts(snapshot);
+  drawLinks(snapshot);
+  drawGroups(snapshot);
   update($("rates"), rates ? Object.entries(rates).map(rate) : [html("tr", {}, note("unknown", "td"))]);
+}
+
+/* Return the last snapshot, without its claims about the present. */
+function withoutServer() {
+  const { summary, store, time } = last;
+  const events = last.events.map((data) => (data.is_ongoing ? { ...data, is_ongoing: false, extent: "end unknown" } : data));
+  const unknown = { ring: summary.ring && "unknown", store: summary.store && "unknown", problems: [NO_SERVER] };
+  const age = `as of ${clock(time - (store?.age_seconds ?? 0))}${store?.age_seconds === null ? " or earlier" : ""}`;
+  return { ...last, summary: { ...summary, ...unknown }, daemon: null, rates: null, events, store: store && { ...store, age } };
 }
 
 async function fetchSnapshot() {
@@ -107,16 +124,15 @@ async function fetchSnapshot() {
     if (!response.ok) throw new Error(`status ${response.status}`);
     return await response.json();
   } catch {
-    const events = last.events.map((data) => (data.is_ongoing ? { ...data, is_ongoing: false, extent: "end unknown" } : data));
-    const error = "`unisono view` has exited or is not responding";
-    const store = last.store && { verdict: "unknown", problems: [error] };
-    return { ...last, daemon: null, rates: null, events, error, store };
+    return last && withoutServer();
   }
 }
 
 async function poll() {
   try {
-    draw(await fetchSnapshot());
+    const snapshot = await fetchSnapshot();
+    if (snapshot) draw(snapshot);
+    else drawSummary({ name: "Cluster", ring: "unknown", problems: [NO_SERVER] });
   } finally {
     setTimeout(poll, POLL_INTERVAL_MS);
   }
@@ -125,7 +141,7 @@ async function poll() {
 for (const id of Object.keys(selected)) {
   $(id).addEventListener("click", ({ target }) => {
     selected[id] = target.value ?? selected[id];
-    draw(last);
+    if (last) draw(last);
   });
 }
 poll();

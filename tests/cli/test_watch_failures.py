@@ -1,0 +1,214 @@
+"""Tests of what the live views say and remember while things fail."""
+
+import asyncio
+from dataclasses import replace
+from typing import Any, cast
+
+import pytest
+from rich.console import Console
+
+from tests.cli.test_store_overview import read, simulate
+from tests.cli.test_watch_history import extents, link_down, reporting
+from tests.cli.view_status import START, healthy, history_of, incident, ring, troubled
+from unisono._base.ids import SECOND
+from unisono.cli.events import read_events
+from unisono.cli.target import Reading, Target
+from unisono.cli.watch import poll
+from unisono.cli.watch.history import History, Timestamp
+from unisono.cli.watch.snapshot import Summary, summarize_status
+from unisono.cli.watch.terminal import render
+from unisono.engine.diagnosis import history as engine
+from unisono.engine.diagnosis.observer import incident_status
+from unisono.replication.status import StoreWait
+from unisono.store.server.admin.overview import Overview
+from unisono.store.state.job_queue import JobCounts
+from unisono.store.state.object_table import QueueIndex
+from unisono.testing import Cluster
+
+GONE = Reading(None, error="Cannot query the member: gone")
+OUTAGE = Reading(None, outage=StoreWait("majority", "no majority"))
+
+
+@pytest.fixture(scope="module")
+def store() -> Overview:
+    return simulate(Cluster(1), read)
+
+
+def at(second: float) -> Timestamp:
+    return Timestamp(START + second, second)
+
+
+def watching(*readings: Reading, history: History | None = None) -> History:
+    """Return the history after one reading per second."""
+    history = history or history_of()
+    for second, reading in enumerate(readings, 1):
+        history.record_reading(reading, at(second))
+    return history
+
+
+# -- the summary -----------------------------------------------------------------------------------
+
+
+def test_summary_names_only_what_is_observed(store: Overview) -> None:
+    assert history_of(healthy()).snapshot.summary == Summary("Cluster", "quorate", None, ())
+    assert watching(Reading(store)).snapshot.summary == Summary("Cluster", None, "healthy", ())
+
+
+def test_healthy_store_does_not_hide_a_lost_quorum(store: Overview) -> None:
+    status = healthy(cluster_name="shop") | {"quorate": False, "members": [1]}
+    status["quorum_shortage"] = "1 of 3 votes"
+    snapshot = watching(Reading(store), history=history_of(status)).snapshot
+    problems = "No quorum: 1 of 3 votes", "host2, host3: not a member"
+    assert snapshot.summary == Summary("shop", "no quorum", "healthy", problems)
+    first, _, third, *_ = render(snapshot, Console(width=80, height=24))
+    assert "NO QUORUM" in first.plain
+    assert third.plain.split()[:2] == ["store", "healthy"]
+
+
+def test_ring_with_a_fault_does_not_look_healthy() -> None:
+    summary = history_of(troubled(5)).snapshot.summary
+    assert summary.ring == "quorate but degraded"
+    assert "host5: excluded (it does not answer)" in summary.problems
+
+
+def test_names_of_groups_are_escaped() -> None:
+    groups = summarize_status(healthy() | {"groups": {"a\n\u202eb": []}}).groups
+    assert groups
+    assert groups[0].name == r"a\n\u202eb"
+
+
+# -- the ring's incidents --------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("skew", [0, 0.4, -3, 3600])
+def test_incident_is_listed_once_whichever_node_answers(skew: float) -> None:
+    def seen_from(node: int, ahead: float) -> Any:
+        change = {"left": [5]} if node == 1 else {"joined": [1]}
+        status = reporting(
+            link_down(1, 5, ahead - 50, end=START + ahead - 40),
+            link_down(2, 5, ahead - 50, end=START + ahead - 40),
+            ring(ahead - 49, [1, 2], **change) | {"reporter": node},
+            pid=node,
+        )
+        status["diagnosis"]["time"] += ahead + 2
+        return status | {"node_id": node}
+
+    expected = extents(history_of(seen_from(1, 0)))
+    assert len(expected) == 2
+    history = history_of(seen_from(1, 0), seen_from(2, skew), seen_from(1, 0), seen_from(2, skew))
+    assert extents(history) == expected
+    assert history.snapshot.events[1].time == pytest.approx(START - 50, abs=5)
+
+
+def test_incidents_outlast_a_restart_of_all_nodes() -> None:
+    before = reporting(incident("slow_disk", 2, "slow", -9, reporter=2), ring(-20, [1], left=[2]))
+    assert extents(history_of(before, "gone", reporting(pid=78), reporting(pid=78)))[1:] == [
+        ("host2: slow", "end unknown"),
+        ("host2 dropped out: ring 1.15 has 1 member", ""),
+    ]
+
+
+def test_instant_has_no_duration_although_observers_differ() -> None:
+    reports = [incident("exited", 3, "exited", t, end=START + t, reporter=t + 1) for t in (0, 1)]
+    assert [event.extent for event in read_events(reporting(*reports))] == [""]
+
+
+def test_each_occurrence_keeps_its_own_period() -> None:
+    history, subject = engine.History(), engine.Subject("link_down", 2, 0)
+
+    def occur(start: int, seconds: int) -> Any:
+        history.begin(subject, start * SECOND, "link 0 is down")
+        history.end(subject, (start + seconds) * SECOND)
+        (local,) = (incident_status(each, 1, lambda ns: ns / SECOND) for each in history)
+        peer = link_down(3, 2) | {key: local[key] for key in ("start", "last", "end", "count")}
+        return read_events(reporting(peer, local))[0]
+
+    occur(0, 12)
+    event = occur(44, 5)
+    assert (event.earlier, event.time, event.end) == (((0, 12),), 44, 49)
+    assert event.extent == "lasted 12 s, then 5 s, 2 times"
+    *_, event = (occur(50 + 2 * number, 1) for number in range(20))
+    assert (len(event.earlier), event.extent) == (engine.EARLIER_MAX, "lasted 1 s, 22 times")
+
+
+# -- graphs and figures ----------------------------------------------------------------------------
+
+
+def test_graphs_outlast_the_daemon() -> None:
+    before = history_of(healthy(), healthy()).snapshot.series
+    assert before.lines["latency_us 2 0"] == [1_500] * 150
+    history = history_of(healthy(), "gone")
+    assert (history.snapshot.series, history.snapshot.names[2]) == (before, "host2")
+    restarted = healthy(pid=78)
+    restarted["diagnosis"]["series"] = {
+        "time": [START + 3], "messages_per_second": [7], "paused_ms": [0], "links": []
+    }  # fmt: skip
+    history.record_status(restarted, at(3))
+    assert history.snapshot.series.lines["messages_per_second"][-3:] == [42, None, 7]
+
+
+def test_history_outlasts_the_only_member(store: Overview) -> None:
+    history = watching(Reading(store), history=history_of(reporting(link_down(1, 2, -5))))
+    history.record_reading(GONE, at(9))
+    history.lose_ring()
+    snapshot = history.snapshot
+    assert snapshot.summary == Summary("Cluster", "unknown", "unknown", (GONE.error,))
+    assert extents(history) == [
+        (GONE.error, "ongoing"),
+        ("host2 to host1: link 0 is down", "end unknown"),
+    ]
+    assert snapshot.store_series.lines["ready"] == [0, None]
+
+
+# -- the store's incidents -------------------------------------------------------------------------
+
+
+def test_outage_and_new_primary_are_incidents(store: Overview) -> None:
+    later = replace(store, primary="node2", view=store.view + 2)
+    history = watching(Reading(store), GONE, OUTAGE, OUTAGE, *[Reading(later)] * 3)
+    assert extents(history) == [
+        ("the store's primary changed from node1 to node2", ""),
+        ("the store was unavailable: Waiting: no majority", "lasted 3 s"),
+    ]
+
+
+def test_denied_access_is_no_incident() -> None:
+    assert not extents(watching(GONE._replace(is_denied=True)))
+
+
+def test_frozen_member_is_noticed_long_before_its_timeout(store: Overview) -> None:
+    class Frozen:
+        seconds = iter([0, 9, 0])
+
+        def has_daemon(self) -> bool:
+            return False
+
+        async def read(self) -> Reading:
+            await asyncio.sleep(next(self.seconds, 0))
+            return Reading(store)
+
+    async def main() -> list[str | None]:
+        history, verdicts = history_of(), []
+        task = asyncio.create_task(poll._poll_member(cast("Target", Frozen()), history, 1, list))
+        for seconds in (0.5, 3, 7):
+            await asyncio.sleep(seconds)
+            verdicts.append(history.snapshot.summary.store)
+        task.cancel()
+        assert [event.text for event in history.snapshot.events] == [poll.OVERDUE]
+        return verdicts
+
+    assert Cluster(1).run(main()) == ["healthy", "unknown", "healthy"]
+
+
+def test_deepest_queue_is_listed_among_many() -> None:
+    index = QueueIndex()
+    for number in range(300):
+        index.update(b"a%d" % number, None, JobCounts(ready=2, dead=number % 2, due_at=number))
+    shallow, deep = JobCounts(ready=1, due_at=999), JobCounts(ready=3, due_at=999)
+    index.update(b"z", None, shallow)
+    assert b"z" not in index.select((b"",), 100)
+    index.update(b"z", shallow, deep)
+    assert index.select((b"",), 100)[:3] == [b"a1", b"a0", b"z"]
+    assert b"z" not in index.select((b"a",), 100)
+    index.update(b"z", deep, None)
+    assert b"z" not in index.select((b"",), 100)
