@@ -77,7 +77,7 @@ def test_page_leads_with_its_summary_and_keeps_its_history(tmp_path: Path) -> No
 
         history.record_reading(GONE, at(9))
         history.lose_ring()
-        tab.await_text("#store-age", "7 s ago")
+        tab.await_text("#store-age", "7 s old")
         tab.call("Page.reload")
         redraw()
         tab.await_text("#events", "gone", "link 0 is down")

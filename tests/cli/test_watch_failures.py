@@ -7,15 +7,17 @@ from typing import Any, cast
 import pytest
 from rich.console import Console
 
+import unisono
 from tests.cli.test_store_overview import read, simulate
 from tests.cli.test_watch_history import extents, link_down, reporting
 from tests.cli.view_status import START, healthy, history_of, incident, ring, troubled
 from unisono._base.ids import SECOND
-from unisono.cli.events import read_events
+from unisono.cli.events import Event, read_events
 from unisono.cli.target import Reading, Target
 from unisono.cli.watch import poll
 from unisono.cli.watch.history import History, Timestamp
 from unisono.cli.watch.snapshot import Summary, summarize_status
+from unisono.cli.watch.store_panel import summarize_store
 from unisono.cli.watch.terminal import render
 from unisono.engine.diagnosis import history as engine
 from unisono.engine.diagnosis.observer import incident_status
@@ -169,6 +171,65 @@ def test_outage_and_new_primary_are_incidents(store: Overview) -> None:
     assert extents(history) == [
         ("the store's primary changed from node1 to node2", ""),
         ("the store was unavailable: Waiting: no majority", "lasted 3 s"),
+    ]
+
+
+@pytest.mark.long
+def test_members_remember_what_happened_before_the_page_was_opened() -> None:
+    cluster = Cluster(3)
+
+    async def work(*nodes: unisono.Cluster) -> None:
+        history = history_of()
+
+        async def look(*asked: unisono.Cluster) -> list[Event]:
+            for node in asked:
+                history.record_reading(Reading(await read(node)), at(loop.time()))
+            return [*history.snapshot.events]
+
+        loop, first = asyncio.get_running_loop(), await read(nodes[0])
+        assert (first.outages, first.primaries[-1].name) == ((), first.primary)
+        old, start = int(first.primary.removeprefix("node")), loop.time()
+        others = [node for node in cluster.nodes if node != old]
+        cluster.partition([1], [2], [3])
+        await asyncio.sleep(20)
+        cluster.heal()
+        cluster.partition([old], others)
+        await asyncio.sleep(20)
+        asked = [nodes[number - 1] for number in others]
+        events = await look(*asked, *asked)
+        (outage,) = (each for each in events if each.kind == "store_outage")
+        assert START + start < outage.start < START + start + 10
+        assert outage.end == pytest.approx(START + start + 21, abs=3)
+        assert "majority" in outage.text or "voters" in outage.text
+        change = f"changed from node{old} to {(await read(asked[0])).primary}"
+        assert sum(change in each.text for each in events) == 1
+        (outage,) = (each for each in await look(nodes[old - 1]) if each.kind == "store_outage")
+        assert outage.is_ongoing
+        assert f"on node{old}" in outage.text
+        assert not any(each.is_ongoing for each in await look(*asked))
+
+    simulate(cluster, work)
+
+
+def test_kept_figures_are_marked_with_their_age(store: Overview) -> None:
+    panel = watching(Reading(store), GONE, GONE, GONE).snapshot.store
+    assert panel
+    assert (panel.verdict, panel.facts) == ("unknown", summarize_store(store).facts)
+    assert panel.age == "at least 3 s old: the member has given none since then"
+
+
+def test_tables_put_problems_first_and_explain_what_they_omit(store: Overview) -> None:
+    members = [replace(store.members[0], name=f"node{number}") for number in (1, 10, 2, 9)]
+    members[-1] = replace(members[-1], state="absent")
+    queues = {str(number): store.jobs for number in range(100)}
+    store = replace(store, members=tuple(members), queues=queues, queue_count=121, lock_count=2)
+    tables = summarize_store(store).tables
+    assert [row[0] for row in tables[0].rows] == ["node9", "node1", "node2", "node10"]
+    assert [table.omission for table in tables] == [
+        "",
+        "21 not listed: a member lists at most 100",
+        "2 not listed: these credentials may not read their names",
+        "",
     ]
 
 

@@ -155,8 +155,18 @@ class History:
         """Return the current verdict, with the last figures if the member now gives none."""
         if not (self._store and self._figures) or self._store is self._figures[0]:
             return self._store
-        old, _ = self._figures
-        return replace(self._store, origin=old.origin, facts=old.facts, tables=old.tables)
+        old, at = self._figures
+        age = old.age_seconds
+        if age is not None:
+            age += self._now.monotonic - at.monotonic
+        return replace(
+            self._store,
+            origin=old.origin,
+            facts=old.facts,
+            tables=old.tables,
+            age_seconds=age,
+            is_answer=False,
+        )
 
     # -- both --------------------------------------------------------------------------------------
 

@@ -28,6 +28,7 @@ SKEW_SECONDS_MIN: Final = 5.0
 """A smaller difference between two clocks cannot be told from the delay of a response."""
 SAME_START_SECONDS: Final = 2 * SKEW_SECONDS_MIN
 """How far the start of one incident can differ between two responses."""
+OVERLAP_SECONDS: Final = 0.5
 
 
 class Spells:
@@ -153,10 +154,25 @@ class StoreLedger:
     def record(self, store: Overview, now: float) -> None:
         """Take over what a member has just reported."""
         self.lose_contact()
-        if store.primary:
-            if store.cluster != self._cluster:  # the views of another store count from 1 again
-                self._cluster, self._primaries = store.cluster, {}
+        for outage in store.outages:
+            start, length = now - outage.seconds_ago, outage.length_seconds
+            end = None if length is None else start + length
+            text = printable(f"the store was unavailable on {store.name}: {outage.reason}")
+            event = Event("store_outage", True, None, text, start, start, end, end is None)
+            self._add_outage(store.name, event)
+        if store.cluster and store.cluster != self._cluster:  # its views count from 1 again
+            self._cluster, self._primaries = store.cluster, {}
+        for each in store.primaries:
+            self._add_primary(each.view, now - each.seconds_ago, each.name)
+        if store.primary:  # a member of release 0.6.0 tells no more than this
             self._add_primary(store.view, now, store.primary)
+
+    def _add_outage(self, member: str, event: Event) -> None:
+        """Of the reports that overlap, keep a member's latest, or else the longest."""
+        same = [(name, other) for name, other in self._outages if _overlap(event, other)]
+        if all(name == member or _length(event) > _length(other) for name, other in same):
+            others = [each for each in self._outages if each not in same]
+            self._outages = [*others, (member, event)][-EVENTS_MAX:]
 
     def lose_contact(self) -> None:
         """Withdraw the claim that a reported outage is still going on."""
@@ -181,9 +197,14 @@ class StoreLedger:
             previous = name
 
 
+def _length(event: Event) -> float:
+    return inf if event.is_ongoing else (event.end or event.start) - event.start
+
+
 def _overlap(first: Event, second: Event) -> bool:
-    ends = (inf if each.is_ongoing else each.end or each.start for each in (first, second))
-    return max(first.start, second.start) <= min(ends)
+    """Allow for the delay of the responses, but less than the shortest outage lasts."""
+    end = min(each.start + _length(each) for each in (first, second))
+    return max(first.start, second.start) <= end + OVERLAP_SECONDS
 
 
 def _unconfirmed(event: Event) -> Event:

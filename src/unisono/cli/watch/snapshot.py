@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 from unisono._os.command import printable
+from unisono.cli.devices import list_device_faults
 from unisono.cli.events import Event, is_stale
 from unisono.cli.health import (
     Names,
@@ -260,6 +261,7 @@ def _warnings(status: Status) -> Iterator[str]:
     daemon = status.get("daemon", {})
     if cause := describe_own_exclusion(status):
         yield f"the other nodes have excluded this node: {cause}"
+    yield from list_device_faults(status)
     if count := daemon.get("clients_lagging"):
         yield f"local clients that delay their groups by reading too slowly: {count}"
     if error := daemon.get("ring_seq_trouble"):

@@ -1,5 +1,6 @@
 """A member's status, formatted once for `status`, its live view and the web page."""
 
+import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
@@ -17,8 +18,8 @@ from unisono.cli.doctor.store_rules import (
 )
 from unisono.cli.health import format_duration
 from unisono.replication.latency import Latency
-from unisono.replication.status import StoreWait
-from unisono.store.server.admin.overview import LockSummary, Overview, QueueSummary
+from unisono.replication.status import StoreMember, StoreWait
+from unisono.store.server.admin.overview import ROWS_MAX, LockSummary, Overview, QueueSummary
 
 LABEL_WIDTH: Final = 12
 HEALTHY: Final = "healthy"
@@ -33,6 +34,15 @@ class Table:
     columns: tuple[str, ...]
     rows: list[tuple[str, ...]]
     total: int = 0
+
+    @property
+    def omission(self) -> str:
+        """How many rows the member has left out, and why."""
+        if (count := self.total - len(self.rows)) <= 0:
+            return ""
+        if len(self.rows) < ROWS_MAX:
+            return f"{count:,} not listed: these credentials may not read their names"
+        return f"{count:,} not listed: a member lists at most {ROWS_MAX}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +62,8 @@ class StorePanel:
     """For each problem, the code of its condition, or else the cause of its finding."""
     age_seconds: float | None = 0.0
     """How old the cluster's figures are at least, or None if that is unknown."""
+    is_answer: bool = True
+    """False if the figures are kept from an earlier answer."""
 
     @property
     def age(self) -> str:
@@ -61,6 +73,8 @@ class StorePanel:
         if not self.age_seconds:
             return ""
         span = format_duration(self.age_seconds)
+        if not self.is_answer:
+            return f"at least {span} old: the member has given none since then"
         return f"at least {span} old: this member has not been in sync since then"
 
 
@@ -139,6 +153,12 @@ def _format_latency(latency: Latency) -> str:
     return f"latency {median:,.1f} ms (max {longest:,.1f} ms)"
 
 
+def _rank_member(member: StoreMember) -> tuple[object, ...]:
+    """Put those with a problem first, and node2 before node10."""
+    name = re.sub("[0-9]+", lambda digits: digits[0].zfill(20), member.name)
+    return member.state == "present", member.role != "voter", name
+
+
 def _list_members(store: Overview) -> Table:
     own = {store.member: "no daemon"} if _is_cut_off(store) else {}
     rows: list[tuple[str, ...]] = [
@@ -149,7 +169,7 @@ def _list_members(store: Overview) -> Table:
             "-" if x.lag is None else f"{x.lag:,}",
             x.release or "-",
         )
-        for x in store.members
+        for x in sorted(store.members, key=_rank_member)
     ]
     return Table("members", ("member", "role", "state", "lag", "release"), rows)
 
@@ -204,7 +224,9 @@ def format_panel(panel: StorePanel, rows_max: int | None = None) -> Iterator[str
 def _format_table(table: Table, rows_max: int | None) -> Iterator[str]:
     rows = table.rows[:rows_max]
     lines = format_table([map(str.upper, table.columns), *rows] if rows else [])
-    if omitted := max(table.total, len(table.rows)) - len(rows):
-        lines.append(f"{omitted:,} not listed")
+    if len(rows) < len(table.rows):
+        lines.append(f"{max(table.total, len(table.rows)) - len(rows):,} not listed")
+    elif table.omission:
+        lines.append(table.omission)
     for number, line in enumerate(lines or ["none"]):
         yield f"{'' if number else table.title:<{LABEL_WIDTH}}{line}"

@@ -19,13 +19,14 @@ from typing import Any, Final
 from unisono._base.errors import UnisonoError
 from unisono._base.text import format_command
 from unisono._daemon.http_server import PLAIN_TEXT, Handler, HttpError, Request, Response, Server
-from unisono._os.command import EXIT_FAILED, CommandParser, report_error
+from unisono._os.command import EXIT_FAILED, CommandParser, printable, report_error
 from unisono._os.linux.listen_socket import UNIX, Listener
 from unisono.cli.events import Event
 from unisono.cli.target import Target, add_target, report_absence
 from unisono.cli.watch.history import History
 from unisono.cli.watch.poll import now, poll
 from unisono.cli.watch.snapshot import Snapshot
+from unisono.cli.watch.store_panel import StorePanel, Table
 from unisono.store.commands.client_command import check_url
 
 TOKEN_BYTES: Final = 16
@@ -42,6 +43,12 @@ _FILES: Final = {
     "watch.js": ("cli/watch/page/watch.js", "text/javascript; charset=utf-8"),
 }
 """The resource path and content type of each static file, by URL path below the token."""
+_PROPERTIES: Final[dict[type, tuple[str, ...]]] = {
+    Event: ("extent",),
+    StorePanel: ("age",),
+    Table: ("omission",),
+}
+"""What the page gets in addition to the fields."""
 _CONTENT_SECURITY_POLICY: Final = (
     "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src data:; "
     "base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
@@ -166,5 +173,13 @@ def is_loopback(host: str) -> bool:
 
 def _as_json(value: Any) -> dict[str, object]:
     """Convert one level of a dataclass. `asdict` would copy the whole matrix and every series."""
-    members = {name: getattr(value, name) for name in value.__slots__}
-    return members | {"extent": value.extent} if isinstance(value, Event) else members
+    names = *value.__slots__, *_PROPERTIES.get(type(value), ())
+    members = {name: getattr(value, name) for name in names}
+    return {name: _escape(each) for name, each in members.items()}
+
+
+def _escape(value: object) -> object:
+    """Make control characters visible, as in a terminal. They could hide or reorder other text."""
+    if isinstance(value, str):
+        return value if value.isprintable() else printable(value)
+    return [*map(_escape, value)] if isinstance(value, list | tuple) else value

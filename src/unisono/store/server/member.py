@@ -49,6 +49,7 @@ from unisono.store.server.admin.live import StoreAdmin
 from unisono.store.server.audit import Audit
 from unisono.store.server.client_expiry import ClientExpiry
 from unisono.store.server.clients import Principal
+from unisono.store.server.incidents import Incidents
 from unisono.store.server.key_expiry import KeyExpiry
 from unisono.store.server.keyring import (
     KEY_LEVEL,
@@ -173,6 +174,7 @@ class Member:
         self.capacity = CapacityMonitor(self.driver, self.catalog, store)
         self.client = self.driver.core.client.id
         """The ID under which this process appears in the log."""
+        self.incidents = Incidents()
         self.changes = Changes()
         self.driver.core.is_watched = partial(bool, self.changes.topics)
         self.key_watches: dict[bytes, Watches] = {}
@@ -517,6 +519,7 @@ class Member:
             self.capacity.wake()
             self.log_keys()
             self._loop.call_soon(self.client_expiry.review)
+        self._record_incidents()
         self._schedule_warning()
 
     def _on_status(self) -> None:
@@ -527,7 +530,16 @@ class Member:
         self.expiry.on_status()
         self.renewals.on_status()
         self._update_gateways()
+        self._record_incidents()
         self._schedule_warning()
+
+    def _record_incidents(self) -> None:
+        core, now = self.driver.core, self._loop.time()
+        if reasons := self.list_reasons():
+            self.incidents.on_unavailable(reasons[0], now)
+        elif view := core.view:
+            primary = self.driver.names.show(view.participants[view.primary].name)
+            self.incidents.on_available(core.state.normal_view, primary, now)
 
     def _schedule_warning(self) -> None:
         if self.is_synced or self.is_stopping or self.error is not None:

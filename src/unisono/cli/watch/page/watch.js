@@ -114,7 +114,7 @@ function withoutServer() {
   const { summary, store, time } = last;
   const events = last.events.map((data) => (data.is_ongoing ? { ...data, is_ongoing: false, extent: "end unknown" } : data));
   const unknown = { ring: summary.ring && "unknown", store: summary.store && "unknown", problems: [NO_SERVER] };
-  const age = `as of ${clock(time - (store?.age_seconds ?? 0))}${store?.age_seconds === null ? " or earlier" : ""}`;
+  const age = store?.age_seconds === 0 ? `as of ${clock(time)}` : `from before ${clock(time)}`;
   return { ...last, summary: { ...summary, ...unknown }, daemon: null, rates: null, events, store: store && { ...store, age } };
 }
 

@@ -11,6 +11,8 @@ from unisono._base.errors import WireError
 from unisono.replication.latency import Latency
 from unisono.replication.status import StoreCondition, StoreStatus, StoreWait, report
 
+ROWS_MAX: Final = 100
+"""The length of the lists of queues, locks and clients."""
 STALL_SECONDS: Final = 2.0
 """The age from which a pending commit or disk write counts as stalled."""
 Verdict: TypeAlias = Literal["healthy", "degraded", "unavailable", "unknown"]
@@ -58,6 +60,24 @@ class QueueSummary:
     oldest_seconds: float
 
 
+@dataclass(frozen=True, slots=True)
+class OutageSummary:
+    """A time during which this member could not commit. It has no length while it lasts."""
+
+    seconds_ago: float
+    length_seconds: float | None
+    reason: StoreCondition
+
+
+@dataclass(frozen=True, slots=True)
+class PrimarySummary:
+    """A primary, with the time and the view in which this member first followed it."""
+
+    seconds_ago: float
+    view: int
+    name: str
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Overview(StoreStatus):
     """The status with measurements. The lists are bounded and filtered, but the counts are not."""
@@ -82,6 +102,8 @@ class Overview(StoreStatus):
     keys: dict[str, str]
     events: dict[str, int]
     throttling: str = ""
+    outages: tuple[OutageSummary, ...] = ()
+    primaries: tuple[PrimarySummary, ...] = ()
 
     @property
     def is_ready(self) -> bool:

@@ -19,6 +19,7 @@ from unisono.replication.admin import observe, wait_until
 from unisono.replication.driver import ReplicaDriver
 from unisono.replication.status import StoreStatus, describe_cluster, hide_others
 from unisono.store.server.admin.overview import (
+    ROWS_MAX,
     STALL_SECONDS,
     ClientSummary,
     HolderSummary,
@@ -32,7 +33,6 @@ from unisono.store.server.queries.locks import describe_holders, list_readable
 from unisono.store.state.job_queue import JobCounts
 from unisono.store.wire.payloads import LockHolder
 
-ROWS_MAX: Final = 100
 HOLDERS_MAX: Final = 8
 PROBE_INTERVAL_SECONDS: Final = 5.0
 """How long a member must have been idle before a query makes it commit an empty operation."""
@@ -111,6 +111,8 @@ def summarize_member(
         credentials_expire_in_seconds=dict(islice(remaining.items(), ROWS_MAX)),
         keys=dict(member.keyring.fingerprints),
         events=dict(driver.core.counters),
+        outages=member.incidents.list_outages(now),
+        primaries=member.incidents.list_primaries(now),
         throttling=member.capacity.throttling,
     )
 
