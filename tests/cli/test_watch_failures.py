@@ -56,6 +56,15 @@ def test_summary_names_only_what_is_observed(store: Overview) -> None:
     assert watching(Reading(store)).snapshot.summary == Summary("Cluster", None, "healthy", ())
 
 
+def test_host_without_ring_or_store_has_no_verdict() -> None:
+    history = history_of()
+    history.record_absence("this host runs only fencing", at(1))
+    assert (history.snapshot.summary, extents(history)) == (Summary("Cluster", None, None, ()), [])
+    assert [line.plain for line in render(history.snapshot, Console())] == [
+        "this host runs only fencing"
+    ]
+
+
 def test_healthy_store_does_not_hide_a_lost_quorum(store: Overview) -> None:
     status = healthy(cluster_name="shop") | {"quorate": False, "members": [1]}
     status["quorum_shortage"] = "1 of 3 votes"

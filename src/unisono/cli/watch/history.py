@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import defaultdict, deque
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
+from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from unisono._os.command import printable
@@ -71,14 +72,14 @@ class History:
     """The recent responses of a daemon, a member or both, and the times when they gave none."""
 
     __slots__ = (
-        "_daemon", "_error", "_figures", "_has_ring", "_last", "_member_silence", "_now",
+        "_daemon", "_error", "_figures", "has_ring", "_last", "_member_silence", "_now",
         "_graphs", "_ring", "_samples", "_silence", "_store", "_store_graphs", "_store_ledger",
         "_skew",
     )  # fmt: skip
 
     def __init__(self, now: Timestamp) -> None:
         self._now = now
-        self._has_ring, self._skew = False, 0.0
+        self.has_ring, self._skew = False, 0.0
         self._error = NOT_POLLED_YET
         self._daemon: Daemon | None = None
         self._last: Status = {}
@@ -106,7 +107,7 @@ class History:
             self._graphs.interrupt()
         if "diagnosis" in status:
             self._graphs.extend(status["diagnosis"]["series"])
-        self._now, self._has_ring, self._error, self._last = now, True, "", status
+        self._now, self.has_ring, self._error, self._last = now, True, "", status
         self._daemon = summarize_status(status)
         self._samples.append(_Sample(now.monotonic, status))
         self._silence.end(now.wall)
@@ -114,9 +115,13 @@ class History:
 
     def record_error(self, reason: str, now: Timestamp) -> None:
         """Record a failed attempt to query the daemon."""
-        self._now, self._has_ring = now, True
+        self._now, self.has_ring = now, True
         self._silence.begin(f"no response from the daemon: {reason}", now.wall)
         self.lose_ring(reason)
+
+    def record_absence(self, reason: str, now: Timestamp) -> None:
+        """Record that the host has neither a ring nor a store, and needs none."""
+        self._now, self._error = now, printable(reason)
 
     def lose_ring(self, reason: str = "") -> None:
         """Record that the ring's state is unknown. Without a `reason`, the store's explains it."""
@@ -197,7 +202,7 @@ class History:
         if daemon:
             ring = "quorate but degraded" if problems else "quorate"
             ring = ring if daemon.quorate else "no quorum"
-        elif self._has_ring or not store:
+        elif self.has_ring:
             ring = "unknown"
             problems += [f"Ring state unknown: {self._error}"] if self._error else []
         problems += map(printable, store.problems if store else ())
@@ -267,12 +272,12 @@ class _Graphs:
             self.add(self._points[-1][0], {})
 
     def extend(self, series: TimeSeries) -> None:
-        """Add the points that are new. The time of an old one varies a little by response."""
-        newest = self._points[-1][0] + JITTER_SECONDS_MAX if self._points else 0
-        if series["time"] and series["time"][-1] > newest:
-            for at, values in _list_points(series):
-                if at > newest:
-                    self.add(at, values)
+        """Take over a daemon's points. Their times vary a little between responses."""
+        first = min(series["time"], default=inf) - JITTER_SECONDS_MAX
+        while self._points and self._points[-1][0] >= first:
+            self._points.pop()
+        for at, values in _list_points(series):
+            self.add(at, values)
 
     def read(self, now: float) -> Series:
         points = [each for each in self._points if each[0] >= now - GRAPH_SECONDS]

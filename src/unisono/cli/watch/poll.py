@@ -39,7 +39,10 @@ async def poll(
         async with aclosing(target), asyncio.TaskGroup() as tasks:
             tasks.create_task(_poll_member(target, history, seconds, on_update))
             while True:
-                if target.has_daemon():
+                if not (history.has_ring or target.needs_ring()):
+                    history.record_absence(target.explain(""), now())
+                    on_update()
+                elif target.has_daemon():
                     await _follow_daemon(target, history, seconds, on_update)
                 await asyncio.sleep(seconds)
     except ExceptionGroup as errors:  # such as a closed pipe, which the command handles
@@ -55,7 +58,7 @@ async def _poll_member(
             if reading.ring is not None:
                 history.record_status(reading.ring, now())
             else:
-                history.lose_ring(NO_RING_STATUS if reading.store else "")
+                history.lose_ring(NO_RING_STATUS if _is_well(reading) else "")
             on_update()
 
     loop, usual_seconds = asyncio.get_running_loop(), 0.0

@@ -73,6 +73,8 @@ async def _watch(target: Target, seconds: float, console: Console) -> None:
 
 def render(snapshot: Snapshot, console: Console, *, is_plain: bool = False) -> list[Text]:
     """Return the lines of one screen: both verdicts first, and the events last."""
+    if not (snapshot.summary.ring or snapshot.store):
+        return [Text(snapshot.error)]
     height = PLAIN_HEIGHT if is_plain else console.height
     lines = list(_head(snapshot, console)) if snapshot.summary.ring else []
     for text in format_panel(snapshot.store, height // LINES_PER_LOCK) if snapshot.store else ():

@@ -58,7 +58,7 @@ function drawSummary({ name, ring, store, problems }) {
   update($("problems"), problems.map((text) => html("li", {}, ...prose(text))));
   $("problems").hidden = !problems.length;
   const parts = [ring && (ring === "no quorum" ? ring : `ring ${ring}`), store && `store ${store}`];
-  const title = `${name}: ${parts.filter(Boolean).join(", ")}`;
+  const title = [name, parts.filter(Boolean).join(", ")].filter(Boolean).join(": ");
   if (document.title !== title) document.title = title;
 }
 
@@ -96,6 +96,8 @@ function draw(snapshot) {
   last = snapshot;
   const { summary, daemon, rates, events, names, time } = snapshot;
   drawSummary(summary);
+  $("idle").hidden = Boolean(summary.ring || summary.store);
+  update($("idle"), [html("span", {}, ...prose(snapshot.error))]);
   $("ring").hidden = $("nodes").hidden = !summary.ring;
   $("nodes").className = daemon && isLarge(daemon) ? "compact" : "";
   update($("nodes"), daemon ? daemon.nodes.map(node) : [note("unknown", "li")]);
@@ -132,7 +134,7 @@ async function poll() {
   try {
     const snapshot = await fetchSnapshot();
     if (snapshot) draw(snapshot);
-    else drawSummary({ name: "Cluster", ring: "unknown", problems: [NO_SERVER] });
+    else drawSummary({ name: "Cluster", problems: [NO_SERVER] });
   } finally {
     setTimeout(poll, POLL_INTERVAL_MS);
   }
