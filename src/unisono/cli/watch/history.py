@@ -131,8 +131,8 @@ class History:
 
     # -- the store ---------------------------------------------------------------------------------
 
-    def record_reading(self, reading: Reading, now: Timestamp) -> None:
-        """Record what a member has said about the store, or why it has said nothing."""
+    def record_reading(self, reading: Reading, now: Timestamp, waited: float = 0.0) -> None:
+        """Record what a member has said of the store, or why `waited` seconds brought nothing."""
         panel = summarize_store(reading.store, reading.error, reading.outage)
         self._now, self._store = now, panel
         self._store_graphs.add(now.wall, panel.sample or {})
@@ -145,7 +145,7 @@ class History:
         if not reading.has_answer:
             ledger.unavailable.end(None)
             if not reading.is_denied:
-                self._member_silence.begin(reading.error, now.wall)
+                self._member_silence.begin(reading.error, now.wall - waited)
             return
         # Over TLS, a member without a majority lets the request time out.
         since = self._member_silence.retract() if reading.outage else None

@@ -52,8 +52,10 @@ async def poll(
 async def _poll_member(
     target: Target, history: History, seconds: float, on_update: Callable[[], object]
 ) -> None:
-    def record(reading: Reading) -> None:
-        history.record_reading(reading, now())
+    loop, usual_seconds = asyncio.get_running_loop(), 0.0
+
+    def record(reading: Reading, started: float) -> None:
+        history.record_reading(reading, now(), loop.time() - started)
         if not target.has_daemon():
             if reading.ring is not None:
                 history.record_status(reading.ring, now())
@@ -61,7 +63,6 @@ async def _poll_member(
                 history.lose_ring(NO_RING_STATUS if _is_well(reading) else "")
             on_update()
 
-    loop, usual_seconds = asyncio.get_running_loop(), 0.0
     while True:
         # The request has a far longer timeout, until which a frozen member would look healthy.
         # One that is slow each time, because it waits for its disk, must not come and go.
@@ -69,13 +70,13 @@ async def _poll_member(
         request = asyncio.create_task(target.read())
         try:
             while not (await asyncio.wait([request], timeout=deadline))[0]:
-                record(Reading(None, error=OVERDUE))
+                record(Reading(None, error=OVERDUE), started)
                 deadline = seconds
         finally:
             request.cancel()
             await asyncio.wait([request])
         if reading := request.result():
-            record(reading)
+            record(reading, started)
             usual_seconds = 0.0 if _is_well(reading) else loop.time() - started
         await asyncio.sleep(seconds)
 
