@@ -23,7 +23,7 @@ daemons=(pacemaker pacemaker-cli-utils pcs crmsh corosync corosync-notifyd coros
   tcpdump iproute2 nftables procps util-linux
   fence-virt fence-virtd libvirt-clients libvirt-daemon libvirt-daemon-driver-qemu libvirt-dev pkg-config
   python3-dev python3.11-doc qemu-system-x86 fence-agents ipmitool openipmi redis-server uwsgi-core uwsgi-plugin-python3
-  iputils-ping psmisc ethtool e2fsprogs xfsprogs btrfs-progs)
+  iputils-ping psmisc ethtool e2fsprogs xfsprogs btrfs-progs sosreport)
 
 # pip would otherwise create a cache in the home directory.
 if [ -z "${PIP_CACHE_DIR:-}" ]; then export PIP_NO_CACHE_DIR=1; fi

@@ -80,7 +80,7 @@ def test_distribution_installs_and_runs(
         "status",
         cwd=tmp_path,
     )
-    for kind in ("prometheus", "systemd", "sysusers"):
+    for kind in ("prometheus", "sos", "systemd", "sysusers"):
         installed = {path.name for path in (prefix / "share/unisono" / kind).iterdir()}
         assert installed == {path.name for path in (ROOT / "packaging" / kind).iterdir()}
     (package,) = prefix.glob("lib/*/site-packages/unisono")
