@@ -9,6 +9,7 @@ from tests.cli.test_doctor import HEALTHY, findings_of
 from tests.engine.daemon.test_host_monitor_driver import Daemon
 from tests.engine.daemon.test_watchdog import FixedDriver
 from tests.support.cases import in_one_test
+from unisono.cli.devices import list_device_faults
 from unisono.cli.doctor.ring_rules import examine
 from unisono.engine.daemon.arbiter_monitor import ANSWER_BYTES_MAX, ArbiterMonitor, ask
 from unisono.store.metrics import measure_status
@@ -50,6 +51,11 @@ def test_peers_show_which_end_has_lost_the_arbiter(peer: str, advice: str) -> No
         daemon=with_arbiter(connected=False),
     )
     assert advice in finding.remedy
+
+
+def test_status_and_page_name_a_peer_without_the_vote() -> None:
+    status: Any = HEALTHY | {"peer_quorum_devices": {"2": "votes", "3": "abstains"}}
+    assert list_device_faults(status) == ["the quorum device is not voting on cedar"]
 
 
 def test_device_that_keeps_voting_without_its_arbiter_is_reported() -> None:

@@ -47,6 +47,29 @@ def test_repeated_exclusions_are_counted(state: str, cause: str, text: str) -> N
     assert lines(**status)[state] == f"host4 (node 4): {text}; excluded 3 times"
 
 
+@in_one_test(
+    ("members", "state", "cause", "text"),
+    [
+        ([1], "excluded", "silent", "carry no packets"),
+        ([1, 2, 3], "suspect", "lossy", "lose too many packets"),
+    ],
+)
+def test_node_with_bad_links_to_all_blames_no_peer(
+    members: list[int], state: str, cause: str, text: str
+) -> None:
+    status = healthy(3) | {"members": members, "quorate": len(members) > 1}
+    status["daemon"]["transport"]["health"] = [health(node, state, cause) for node in (2, 3)]
+    shown = lines(**status)
+    assert shown["LINKS"].startswith(f"this node's links to host2 and host3 {text}; either end")
+    assert state not in shown
+
+
+def test_one_of_two_nodes_that_has_kept_quorum_names_the_other() -> None:
+    status = healthy(2) | {"members": [1]}
+    status["daemon"]["transport"]["health"] = [health(2, "excluded", "silent")]
+    assert lines(**status)["excluded"] == "host2 (node 2): it does not answer"
+
+
 def test_excluded_node_is_told_why() -> None:
     shown = lines(**healthy(transport={"excluded_because": "narrow"}))
     assert shown["EXCLUDED"].endswith("this node: its path MTU is too small")

@@ -104,7 +104,7 @@ def _peer(*links: dict, **changes: object) -> dict:
             ),
             [
                 "  node 2  link 0  up      0.21 ms  MTU 1500  in use, 3% loss",
-                "          link 1  DOWN, one way         -  MTU 1500  4 pings lost",
+                "          link 1  DOWN, one way  4 pings lost",
             ],
         ),
         (_peer(_link(), session=""), ["  node 2  no session"]),

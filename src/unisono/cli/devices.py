@@ -1,19 +1,24 @@
 """What is wrong with a node's quorum device and its watchdog, in the words of all commands.
 
-Each function returns an empty string if there is nothing to report.
+A description is empty if there is nothing to report.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from unisono.cli.health import Names
+
 if TYPE_CHECKING:
     from unisono.engine.status import Status
 
 
 def list_device_faults(status: Status) -> list[str]:
-    """Return the faults of both devices."""
-    faults = describe_vote(status), describe_heuristics(status), describe_watchdog(status)
+    """Return the faults of both devices, and of the other members' quorum devices."""
+    faults = [describe_vote(status), describe_heuristics(status), describe_watchdog(status)]
+    peers = status.get("peer_quorum_devices", {})
+    if nodes := [int(node) for node, state in peers.items() if state != "votes"]:
+        faults.append(f"the quorum device is not voting on {Names(status).join(nodes)}")
     return [fault for fault in faults if fault]
 
 

@@ -34,6 +34,14 @@ CAUSES: Final = {
     "stuttering": "it pauses repeatedly",
     "joining": "its admission is under way",
 }
+_LINK_FAULTS: Final = {
+    "silent": "carry no packets",
+    "one_way": "work in only one direction",
+    "narrow": "have too small a path MTU",
+    "slow": "are too slow",
+    "lossy": "lose too many packets",
+}
+"""The causes that either end of a link may be responsible for."""
 SECURE: Final = "ust"
 KNET: Final = "knet"
 _EXPLICIT_REASON: Final = "totem.transport"
@@ -106,6 +114,21 @@ def describe_own_exclusion(status: Status) -> str:
     return describe_cause(status.get("daemon", {}).get("transport", {}).get("excluded_because", ""))
 
 
+def describe_isolation(status: Status) -> str:
+    """Describe this node's links if half of the nodes or more seem faulty through them, or "".
+
+    Its verdicts on those peers would then blame them for what may be its own fault.
+    """
+    peers = status.get("daemon", {}).get("transport", {}).get("health", ())
+    running = [peer for peer in peers if peer["state"] != "absent"]
+    faulty = {x["node"]: x["cause"] for x in running if x["cause"] in _LINK_FAULTS}
+    has_prevailed = status.get("quorate") and faulty.keys().isdisjoint(status.get("members", ()))
+    if 2 * len(faulty) <= len(running) or has_prevailed:
+        return ""
+    faults = " or ".join(text for cause, text in _LINK_FAULTS.items() if cause in faulty.values())
+    return f"this node's links to {Names(status).join(faulty)} {faults}; either end may be at fault"
+
+
 # -- links, keys and rejected packets --------------------------------------------------------------
 
 
@@ -156,8 +179,10 @@ def _describe_peer(transport: TransportStatus, peer: PeerStatus) -> Iterator[str
 
 def _describe_link(link: LinkStatus) -> str:
     state = "up" if link["up"] else "DOWN, one way" if link["one_way"] else "DOWN"
-    latency = f"{link['latency_us'] / 1000:.2f} ms" if link["latency_us"] else "-"
-    text = f"link {link['link']}  {state:<5} {latency:>9}  MTU {link['mtu']}"
+    text = f"link {link['link']}  {state:<5}"
+    if link["up"]:  # otherwise the latency is an old one, and the MTU a fallback
+        latency = f"{link['latency_us'] / 1000:.2f} ms" if link["latency_us"] else "-"
+        text += f" {latency:>9}  MTU {link['mtu']}"
     notes = (
         link["up"] and link.get("is_active") and "in use",
         link["up"] and link.get("degraded") and "degraded",

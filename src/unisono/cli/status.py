@@ -28,6 +28,7 @@ from unisono.cli.health import (
     Names,
     count_key_faults,
     describe_health,
+    describe_isolation,
     describe_level,
     describe_own_exclusion,
     describe_peers,
@@ -163,6 +164,8 @@ def _describe_absences(status: Status, names: Names) -> Iterator[tuple[str, str]
     missing = set(status.get("nodes", ())).difference(status.get("members", ()))
     if cause := describe_own_exclusion(status):
         yield "EXCLUDED", f"the other nodes have excluded this node: {cause}"
+    elif isolation := describe_isolation(status):
+        yield "LINKS", isolation
     else:
         for health in status.get("daemon", {}).get("transport", {}).get("health", ()):
             if is_unhealthy(health):

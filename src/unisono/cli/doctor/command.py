@@ -48,10 +48,10 @@ from unisono.cli.doctor.daemons import (
     check_ring,
     find_ring_process,
 )
-from unisono.cli.doctor.report import Cause, Commands, Finding, Report, State
+from unisono.cli.doctor.report import Cause, Commands, Finding, Report, State, capitalize
 from unisono.cli.doctor.ring_rules import RECENT_MINUTES, examine
 from unisono.cli.doctor.store_rules import describe_wait, find_faults, find_risks, list_notes
-from unisono.cli.health import Names, format_rejection
+from unisono.cli.health import Names, describe_isolation, format_rejection
 from unisono.cli.target import Reading, Target, add_target, report_absence
 from unisono.cli.watch.store_panel import format_panel, summarize_store
 from unisono.engine.commands.local_config import state_directory
@@ -77,11 +77,12 @@ _NOTABLE_NAMES: Final = frozenset(event.name.lower() for event in NOTABLE_EVENTS
 _ROUTINE_NAMES: Final = ("blackbox_dumped", "sync_finished")
 _RAW_FIELDS: Final = re.compile(r" \([ab]=-?\d+( b=-?\d+)?\)$")
 _NO_BREAK: Final = "\N{NO-BREAK SPACE}"
+_NETWORK_FAULTS: Final = (
+    Cause.LATENCY, Cause.LOSS, Cause.MTU, Cause.ONE_WAY, Cause.PARTITION, Cause.CONGESTION,
+)  # fmt: skip
+_CHECK_NETWORK: Final = "Check the network and the firewalls between these members, which use UDP"
 _RING_REMEDIES: Final = {
-    **dict.fromkeys(
-        (Cause.LATENCY, Cause.LOSS, Cause.MTU, Cause.ONE_WAY, Cause.PARTITION, Cause.CONGESTION),
-        "Check the network and the firewalls between these members, which use UDP",
-    ),
+    **dict.fromkeys(_NETWORK_FAULTS, _CHECK_NETWORK),
     Cause.PAUSED: "Check that host's CPU load and limits, and that nothing blocks the event loop",
     Cause.KEY_MISMATCH: "Give that member the same key and cluster name as the others",
     Cause.CONFIG_MISMATCH: "Give all members the same cluster name, peers and timeouts",
@@ -235,7 +236,24 @@ def _examine_ring(status: Status, minutes: float) -> list[Finding]:
             is_version = item["reason"] == "protocol-version"
             cause = Cause.VERSION_MISMATCH if is_version else Cause.KEY_MISMATCH
             relevant.append(Finding(format_rejection(item), "", cause))
-    return [each._replace(remedy=_RING_REMEDIES[each.cause]) for each in relevant]
+    findings = [each._replace(remedy=_RING_REMEDIES[each.cause]) for each in relevant]
+    return findings + _explain_absences(status, report, findings)
+
+
+def _explain_absences(status: Status, report: Report, known: Sequence[Finding]) -> list[Finding]:
+    """Return what the ring knows about the members that it has lost, and the store calls absent."""
+    incidents = status["diagnosis"]["incidents"] if "diagnosis" in status else ()
+    lost = {node for item in incidents if "ring" in item for node in item["ring"]["left"]}
+    found = [
+        each._replace(remedy="Run `unisono doctor` on that host, and read the member's log")
+        for each in report.findings
+        if each.cause in (Cause.CRASHED, Cause.SILENT) and not each.end and lost & {*each.nodes}
+    ]
+    is_explained = found or any(not x.end and x.cause in _NETWORK_FAULTS for x in known)
+    if lost and not is_explained and (isolation := describe_isolation(status)):
+        remedy = f"Check that those members are running. {_CHECK_NETWORK}"
+        return [Finding(capitalize(isolation), remedy, Cause.UNKNOWN)]
+    return found
 
 
 # -- the last minute of an earlier daemon ----------------------------------------------------------
