@@ -63,6 +63,7 @@ def tools(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     (tmp_path / "--history").write_text(HISTORY)
     (tmp_path / "--query").write_text(CIB.format(""))
     (tmp_path / "--list").write_text('<list><item name="device">bmc</item></list>')
+    (tmp_path / "--list-registered").write_text("<list/>")
     file = program(
         tmp_path, '[ "$1" != --history ] || [ "$3" = --verbose ] && cat ./$1 || exit 102'
     )
@@ -127,6 +128,15 @@ async def test_configuration_decides_whether_pacemaker_passes_and_counts(
     reading = await Pacemaker(is_system_ring=True).read(HOST)
     assert problem in reading.problem and bool(problem) == bool(reading.problem)
     assert reading.proves_power_loss == counts
+
+
+@pytest.mark.parametrize("name", ["a", "a:0", "watchdog", "stray"])
+async def test_device_that_is_registered_outside_the_cib_is_unknown(tools: Path, name: str) -> None:
+    (tools / "--query").write_text(CIB.format(device("fence_ipmilan")))
+    (tools / "--list-registered").write_text(f'<list><item name="device">{name}</item></list>')
+    reading = await Pacemaker(is_system_ring=True).read(HOST)
+    assert reading.proves_power_loss == (name != "stray")
+    assert ("by stray may leave" in reading.problem) == (name == "stray")
 
 
 async def test_removed_device_is_noticed_although_the_fencer_lags(tools: Path) -> None:

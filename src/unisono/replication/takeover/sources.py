@@ -274,7 +274,7 @@ class Pacemaker:
             age_ns = _find_age(max(_read_time(each.get("completed", "")) for _, each in done))
         states = (each for each in cib.iter("node_state") if each.get("uname") == name)
         is_member = any(each.get("expected") == "member" for each in states)
-        flaw = next(_find_flaws(cib, name), "")
+        flaw = next(_find_flaws(cib, name), "") or (await _find_stray_device(cib) if done else "")
         problem = flaw or next(_find_obstacles(cib, name), "")
         problem = problem or await self._check_device(cib, name)
         if host.is_present and not (is_member or problem):
@@ -341,6 +341,16 @@ def _find_flaws(cib: ElementTree.Element, name: str) -> Iterator[str]:
                 f"fencing level {index} has duplicate entries, of which only the last is used: "
                 "list all its devices in one"
             )
+
+
+async def _find_stray_device(cib: ElementTree.Element) -> str:
+    """Return a flaw if the fencer has a device whose agent the CIB does not show, or ""."""
+    known = {"watchdog", *(each.get("id") for each in cib.iter("primitive"))}
+    registered = await _run_xml(STONITH_ADMIN, "--list-registered", "--output-as=xml")
+    for each in registered.iter("item"):
+        if (device := (each.text or "").partition(":")[0]) not in known:  # a clone has a suffix
+            return f"fencing by {device} may leave the host running: move that device to the CIB"
+    return ""
 
 
 def _list_devices(cib: ElementTree.Element) -> Iterator[tuple[str, str, dict[str, str]]]:
