@@ -76,6 +76,7 @@ def project(host: Sandbox, request: pytest.FixtureRequest) -> Iterator[Project]:
 def test_commands_work_beside_a_member(project: Project) -> None:
     project.exec("one", "unisono", "data", "set", "config", "colour", "green")
     assert project.exec("two", "unisono", "data", "get", "config", "colour") == b"green\n"
+    project.exec("one", "unisono", "lock", "first", "--", "true")  # waits for the lock delay
     assert b"3 of 3 present" in project.exec("one", "unisono", "status")
     assert b"systemctl" not in project.exec("one", "unisono", "doctor")
     backup = project.exec("one", "unisono", "admin", "backup", "-")

@@ -49,8 +49,10 @@ def box() -> Iterator[Sandbox]:
 def shop(box: Sandbox, request: pytest.FixtureRequest) -> Iterator[Release]:
     """Provide three members and a running application."""
     with namespace(box, request.node.name.replace("_", "-")[:63]) as shop:
-        shop.run(*procedure("Kubernetes"))
-        shop.start_application()
+        install, status = procedure("Kubernetes")
+        shop.run(install)
+        shop.start_application()  # its lock waits for the lock delay
+        shop.run(status)
         yield shop
 
 

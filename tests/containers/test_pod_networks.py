@@ -24,10 +24,11 @@ def add_sidecar(shop: Release) -> None:
 @pytest.mark.parametrize("families", [(IPV6,), (IPV4, IPV6)], ids=["ipv6", "dual-stack"])
 def test_chart_serves_every_address_of_its_pods(families: tuple[Family, ...]) -> None:
     with cluster_for_manual(families) as box, namespace(box, "shop") as shop:
-        install, status = procedure("Kubernetes")[:2]
+        install, status = procedure("Kubernetes")
         variable = "env.UNISONO_MEMBER_KEY_FILE=/key/./key"  # one that the chart sets too
-        shop.run(f"{install} --set dnsCacheSeconds=0,backup.schedule=@yearly,{variable}", status)
+        shop.run(f"{install} --set dnsCacheSeconds=0,backup.schedule=@yearly,{variable}")
         shop.start_application()
+        shop.run(status)
         addresses = shop.run(
             f"kubectl get pods -l {MEMBERS} -o jsonpath={{..podIPs[*].ip}}"
         ).split()
