@@ -135,6 +135,7 @@ def test_throttled_members_say_so_and_stop_in_time(
         with blocking.connect(cluster.sockets[0]) as client, blocking.timeout(90):
             client.open("count", blocking.Counter).add()
         processes = [each.process for each in cluster.members.values()]
+        capfd.readouterr()
         for process in processes:
             groups.enter_context(limit_cpu(process.pid, 3))
         doctor = "doctor", "--url", cluster.sockets[0], "--timeout", "20"
@@ -144,7 +145,8 @@ def test_throttled_members_say_so_and_stop_in_time(
         for process in processes:
             process.terminate()
         assert [each.wait(deadline - time.monotonic()) for each in processes] == [0] * 5
-        assert "This process is throttled" in capfd.readouterr().err
+        assert "This process is throttled" in (log := capfd.readouterr().err)
+        assert "has been blocked" not in log
         cluster.start(*cluster.numbers)
         with blocking.connect(cluster.sockets[0]) as client, blocking.timeout(90):
             assert client.open("count", blocking.Counter).add() == 2
