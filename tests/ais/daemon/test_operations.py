@@ -263,6 +263,7 @@ def test_daemon_outlasts_an_absent_and_a_restarting_ring(site: Site) -> None:
     site.write(0, "k", b"paid")
     site.rings[0].kill()
     site.until(0, lambda status: not status["serves"])
+    site.until(0, lambda status: status["conditions"]["reasons"][0]["code"] == "ring_lost")
     site.rings[0].start()
     assert site.read(0, "k") == b"paid"
 

@@ -93,6 +93,10 @@ def judge(*changes: dict[str, Any]) -> None:
         ),
         ([{"at": 0.32, "sleeps": 2, "heartbeat_at": 0.3, "extra_sleep": 0.2}], []),
         ([{"at": 0.4, "sleeps": 2, "extra_sleep": 0.2}], ["not scheduled for 0.3 s"]),
+        (
+            [{"at": 1.5, "queued": 1.5}, {"at": 1.6, "queued": 1.6, "heartbeat_at": 0.8}],
+            ["it waited for a processor"],
+        ),
     ],
     ids=[
         "stopped",
@@ -105,6 +109,7 @@ def judge(*changes: dict[str, Any]) -> None:
         "both",
         "idle",
         "stopped_while_idle",
+        "next_timer_overdue",
     ],
 )
 async def test_only_time_in_which_the_process_could_run_is_blamed_on_code(

@@ -184,11 +184,14 @@ class LoopMonitor:
         # that holds the GIL. The quota's counters cover the whole process.
         if quota := _find_throttling(before, sample):
             queued = max(elapsed - (sample.ran - before.ran), queued)
+        stall_seconds = sample.at - sample.heartbeat_at - interval
         if sample.heartbeat_at != before.heartbeat_at:
-            self._excused_seconds, self._quota = 0.0, None
+            # A starved loop moves on to a timer that is long overdue, for the same reason.
+            earlier = max(stall_seconds - elapsed, 0.0)
+            self._excused_seconds = earlier if quota else min(self._excused_seconds, earlier)
+            self._quota = None
         self._quota = quota or self._quota
         was_absent = self._excused_seconds > limit
-        stall_seconds = sample.at - sample.heartbeat_at - interval
         delay = max(stall_seconds, late, 0.0)  # waits that delayed nothing do not count
         self._excused_seconds = min(self._excused_seconds + max(stopped, queued), delay)
         blocked_min = max(limit, OWN_SHARE_MIN * stall_seconds) if self._quota else limit
