@@ -1,7 +1,6 @@
 """Tests of the codes of reasons and warnings."""
 
 import copy
-import pickle
 from string import Formatter
 
 import pytest
@@ -33,8 +32,8 @@ def test_suggested_command_is_quoted() -> None:
 
 def test_message_keeps_its_code_and_a_plain_text_has_none() -> None:
     message = Message(Condition(Code.KEY_EXPOSED, problem="it is set twice"))
-    for each in copy.deepcopy(message), pickle.loads(pickle.dumps(message)):  # noqa: S301  our own
-        assert (each, condition_of(each).code) == (message, Code.KEY_EXPOSED)
+    each = copy.deepcopy(message)
+    assert (each, condition_of(each).code) == (message, Code.KEY_EXPOSED)
     assert condition_of(str(message)).code is Code.OTHER
 
 

@@ -37,7 +37,7 @@ from unisono.cli.health import (
     is_unhealthy,
     rates,
 )
-from unisono.cli.host_services import check_services
+from unisono.cli.host_services import find_services
 from unisono.cli.target import Reading, Target, add_target, report_absence
 from unisono.cli.watch.store_panel import HEALTHY, LABEL_WIDTH, format_panel, summarize_store
 from unisono.engine.client.sync.node import connect
@@ -243,6 +243,16 @@ def _add_rates(readings: Sequence[Reading]) -> Status | None:
     return last
 
 
+def _check_services(instance: Path | None) -> dict[str, Report]:
+    """Return the doctor's report on the AIS and fencing daemons, as far as this host has them."""
+    if not (names := find_services(instance)):
+        return {}
+    from unisono.cli.doctor.daemons import AIS, FENCING, check_daemon  # slow to import
+
+    reports = {x.name: check_daemon(x, instance) for x in (AIS, FENCING) if x.name in names}
+    return {name: x for name, x in reports.items() if x.state is not State.NOT_CONFIGURED}
+
+
 def _describe_service(name: str, report: Report) -> Iterator[str]:
     rows = [("service", f"{name}: {report.state}")]
     rows += [*(("PROBLEM", x.text) for x in report.findings), *(("note", x) for x in report.notes)]
@@ -259,7 +269,7 @@ def _show(target: Target, options: argparse.Namespace) -> int:
     readings = target.read_once(options.seconds if options.json else 0)
     result: dict[str, Any] = {}
     ring, exit_status = None, 0
-    services = {} if target.is_named else check_services(target.instance)
+    services = {} if target.is_named else _check_services(target.instance)
     if services and not target.needs_ring():
         lines, exit_status = [], max(map(_judge_service, services.values()))
     elif target.has_daemon():
