@@ -137,14 +137,17 @@ def test_page_shows_the_store_and_its_failure(tmp_path: Path) -> None:
         open_page(next(output).strip(), tmp_path) as tab,
     ):
         with blocking.connect("unix:", timeout=SECONDS_MAX, lease=60) as client, client.lock(name):
-            tab.await_text("#store", "healthy", "1 of 1 present", name, "unix:")
+            tab.await_text("#summary", "healthy")
+            tab.await_text("#store", "1 of 1 present", name, "unix:")
             client.open("mail", blocking.Queue).put("job")
             tab.await_text("#store-queues", "mail")
             tab.await_text("#store-graphs", "writes", "volume", "dead")
             assert 'ready_jobs{queue="mail"} 1' in running.probe("/metrics")[1]
         assert tab.evaluate("document.images.length") == 0
         running.stop()
-        assert "present" not in tab.await_text("#store", "unknown", "Cannot query the member")
+        tab.await_text("#summary", "store unknown", "Cannot query the member")
+        tab.await_text("#store-age", "s old")
+        tab.await_text("#store-members h2", "s old")
 
 
 @pytest.mark.slow
