@@ -9,6 +9,8 @@ from pathlib import Path
 import pytest
 
 from tests.cli.browser import Tab, open_page
+from tests.cli.monitored_store import run_store
+from tests.cli.test_store_monitoring import follow
 from tests.cli.test_store_overview import read, simulate
 from tests.cli.test_view import count
 from tests.cli.test_watch_failures import GONE, at
@@ -98,3 +100,30 @@ def test_page_speaks_only_of_what_the_host_runs(tmp_path: Path) -> None:
             tab.await_text("#problems", "unisono view has exited")
             assert tab.evaluate("document.title") == "Cluster: store unknown"
             assert "as of" in tab.text("#store-age")
+
+
+def test_incidents_are_listed_once_while_members_take_turns(tmp_path: Path) -> None:
+    (tmp_path / "browser").mkdir()
+    with (
+        run_store(tmp_path, 3) as store,
+        follow("view", *store.options[:2]) as output,
+        open_page(next(output).strip(), tmp_path / "browser") as tab,
+    ):
+        tab.await_text("#summary", "store healthy")
+        for number in (0, 1):
+            store.kill(number)
+            tab.await_text("#summary", "store degraded")
+            store.start(number)
+            tab.await_text("#summary", "store healthy")
+        store.kill(2)
+        tab.await_text("#summary", "store degraded")
+        redraw()
+        tab.screenshot(tmp_path / "page.png", 1280, 1000)
+        rows = tab.evaluate("[...document.querySelectorAll('#events li')].map((x) => x.innerText)")
+        tab.await_text("#groups", "not listed: these credentials may not read")
+    times_and_texts = [tuple(row.split("\n")[:2]) for row in rows]
+    assert len(set(times_and_texts)) == len(rows)
+    rings = re.findall(r"ring (\S+) has", "\n".join(rows))
+    assert len(set(rings)) == len(rings)
+    assert sum("dropped out" in row for row in rows) == 3
+    assert any("primary changed" in row for row in rows)
