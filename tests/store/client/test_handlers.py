@@ -4,7 +4,7 @@ import asyncio
 import signal
 import sys
 from collections.abc import AsyncIterator, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from threading import Event
@@ -87,6 +87,30 @@ async def test_no_job_ends_an_asyncio_consumer_but_its_cancellation_does(tmp_pat
         consumer.cancel()
         with pytest.raises(asyncio.CancelledError):
             await consumer
+
+
+@pytest.mark.xfail(
+    sys.version_info < (3, 13),
+    strict=True,
+    raises=AssertionError,
+    reason="the failed TaskGroup stays counted as a cancellation of the consumer's task",
+)
+async def test_job_that_survives_a_task_group_cannot_end_its_consumer(tmp_path: Path) -> None:
+    stop = Event()
+
+    async def handle(_job: Job[str]) -> None:
+        with suppress(ExceptionGroup):
+            async with asyncio.TaskGroup() as group:
+                group.create_task(asyncio.to_thread(int, "x"))
+        stop.set()
+        (subtask := asyncio.create_task(asyncio.sleep(60))).cancel()
+        await subtask
+
+    async with unisono.embedded("queue", data_dir=tmp_path) as cluster:
+        jobs = await cluster.open("survived", unisono.Queue[str])
+        await jobs.put("both", attempts=1)
+        await asyncio.wait([consumer := asyncio.create_task(jobs.consume(handle, stop=stop))])
+        assert not consumer.cancelled()
 
 
 @contextmanager

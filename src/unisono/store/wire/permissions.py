@@ -6,10 +6,11 @@ Each level includes the lower ones: commands return what they replace, so a writ
 from collections.abc import Iterable
 from hashlib import blake2b
 from typing import Final, NamedTuple, Self
-from urllib.parse import quote, unquote_to_bytes
+from urllib.parse import quote, unquote, unquote_to_bytes
 
 from unisono._base.errors import UsageError
 from unisono._base.limits import KIB
+from unisono.store.limits import REVOCATION_BYTES_MAX
 
 LEVELS: Final = ("read", "write", "admin")
 URI_SCHEME: Final = "unisono:"
@@ -105,3 +106,13 @@ def parse_account(text: str) -> tuple[str, Permissions | None]:
 def show_name(name: bytes) -> str:
     """Return the name of an object or lock in quotes, with unprintable characters escaped."""
     return repr(name.decode(errors="backslashreplace"))
+
+
+def read_revocation(entry: object) -> list[str]:
+    """Return what an entry may mean: a name as in the certificate, or as members show it."""
+    size_max = REVOCATION_BYTES_MAX
+    if not (isinstance(entry, str) and entry.isprintable() and 0 < len(entry.encode()) <= size_max):
+        raise UsageError(f"expected a client's name of 1 to {size_max} bytes, got {entry!r:.200}")
+    if entry.startswith("unix:"):
+        raise UsageError(f"{entry} has no credentials: change --allow-user or --allow-group")
+    return sorted({entry, unquote(entry)})

@@ -16,7 +16,6 @@ from heapq import merge
 from itertools import groupby, islice, takewhile
 from operator import methodcaller
 from typing import Any, Final
-from urllib.parse import unquote
 
 from msgspec import DecodeError, Struct, msgpack
 from msgspec.structs import replace
@@ -54,6 +53,7 @@ from unisono.store.state.operations import (
     SetQuota,
     encode_operation,
 )
+from unisono.store.wire.permissions import read_revocation
 
 caller: Final[ContextVar[str]] = ContextVar("unisono_caller", default="")
 """The certificate of the client for which the current task works. Its operations carry that."""
@@ -255,16 +255,6 @@ def _read_page(catalog: Catalog, start: bytes, prefixes: tuple[bytes, ...]) -> O
     names = (name for name, _ in groupby(merge(*ranges)))
     rows = [*map(catalog.summarize, islice(names, limits.OBJECT_PAGE_ROWS))]
     return ObjectPage(rows, next(names, None))
-
-
-def read_revocation(entry: object) -> list[str]:
-    """Return what an entry may mean: a name as in the certificate, or as members show it."""
-    size_max = limits.REVOCATION_BYTES_MAX
-    if not (isinstance(entry, str) and entry.isprintable() and 0 < len(entry.encode()) <= size_max):
-        raise UsageError(f"expected a client's name of 1 to {size_max} bytes, got {entry!r:.200}")
-    if entry.startswith("unix:"):
-        raise UsageError(f"{entry} has no credentials: change --allow-user or --allow-group")
-    return sorted({entry, unquote(entry)})
 
 
 # -- Key rotation ----------------------------------------------------------------------------------
