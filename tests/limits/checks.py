@@ -33,6 +33,8 @@ REFUSAL_CALLS_MAX = 2_000_000
 """A walk may visit as many items as a request has bytes before it knows that they do not fit."""
 GROWTH_MAX = 1.5
 """By how much an item may be dearer at the limit than at a quarter of it."""
+REQUESTS_PER_REFUSAL_MAX = 3
+"""A refused `take` also asks whether jobs are ready, and withdraws its tickets."""
 NOISE_CALLS = 5_000
 
 
@@ -208,7 +210,7 @@ class Capacity(Row):
         assert last <= GROWTH_MAX * first + NOISE_CALLS
         await add(len(fits))
         assert (full := added) in fits
-        assert await count_calls(add, quarter) <= GROWTH_MAX * first + NOISE_CALLS
+        assert await count_calls(add, quarter) <= REQUESTS_PER_REFUSAL_MAX * first + NOISE_CALLS
         assert added == full
         scene.costs.append(4 * first)
 
@@ -222,7 +224,8 @@ class Ceiling(Row):
 
     async def check(self, scene: Scene) -> None:
         async def expect(size: int) -> None:
-            assert await finish(self.observe, scene, size) == min(size, self.value)
+            left = await finish(self.observe, scene, size)
+            assert left == min(size, self.value), f"{left} of {size}"
 
         await expect(1)
         quarter = await count_calls(expect, self.value // 4)

@@ -184,13 +184,15 @@ LOCAL_CLIENTS: dict[str, Row | Elsewhere] = {
 
 
 async def connect_all(scene: Scene, size: int) -> int:
-    """Return how many connections a member keeps, including the scene's own."""
+    """Return how many connections a member keeps, including those of the scene's client."""
     RawClient.close_all()
     await asyncio.sleep(0.1)
     scene.gateway.connections_max = budget.CONNECTIONS_MAX  # whatever this process may open
 
+    own = len(scene.gateway.connections)
+
     async def connect(_process: object) -> None:
-        for _ in range(size - 1):
+        for _ in range(size - own):
             await RawClient.connect(seconds=0)
         connected.set()
         await asyncio.Event().wait()
@@ -201,7 +203,7 @@ async def connect_all(scene: Scene, size: int) -> int:
     await asyncio.sleep(0.1)
     kept = len(scene.gateway.connections)
     process.kill()
-    return kept
+    return kept - max(own - size, 0)
 
 
 async def open_session(_scene: Scene, _number: int) -> None:
@@ -533,14 +535,14 @@ async def list_holders(scene: Scene, size: int) -> int:
     return len(info.holders)
 
 
-async def queue_commands(scene: Scene, size: int) -> None:
+async def queue_commands(scene: Scene, size: int) -> int:
     calls = []
-    try:
-        for _ in range(size):
+    for _ in range(size):
+        try:
             calls.append(scene.items.set("key", 1))
-    finally:
-        for each in calls:
-            await each
+        except ClusterError as error:
+            assert "too many queued" in str(error)  # noqa: PT017  # only some calls fail
+    return len([await each for each in calls])
 
 
 async def count_probe_commits(_scene: Scene, size: int) -> int:
@@ -721,8 +723,8 @@ OBJECTS: dict[str, Row | Elsewhere] = {
     "Pending operations, per member": Capacity(
         OPERATIONS_BYTES_MAX, submit_without_commits, "wait", range(900, 1_026)
     ),
-    "Queued commands, per client": Size(
-        limits.COMMANDS_WAITING_MAX, int, queue_commands, "too many queued", mark="slow"
+    "Queued commands, per client": Ceiling(
+        limits.COMMANDS_WAITING_MAX, queue_commands, far=300_000, mark="slow"
     ),
     "Commits for HTTP readiness probes, per member": Ceiling(50, count_probe_commits),
     "HTTP connections, per port": Elsewhere(
@@ -733,7 +735,7 @@ OBJECTS: dict[str, Row | Elsewhere] = {
     ),
     "Locks that fence one write": Size(FENCES_MAX, int, write_under_locks, "256", mark="long"),
     "Lock requests of one client": Capacity(
-        limits.REMOTE_LOCK_BYTES_MAX, acquire, "too many", range(19_000, 23_000), mark="slow"
+        limits.REMOTE_LOCK_BYTES_MAX, acquire, "no room", range(19_000, 23_000), mark="slow"
     ),
     "Lock requests of all clients": Elsewhere(
         _LOCKS,

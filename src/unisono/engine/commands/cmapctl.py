@@ -33,7 +33,7 @@ from unisono.engine.wire.ipc import cmap
 
 ATTEMPTS_MAX: Final = 10
 """Maximum number of connection attempts, one per second, while the daemon is starting."""
-LOAD_BYTES_MAX: Final = 64 * MIB
+LOAD_BYTES_MAX: Final = 16 * MIB
 """Maximum size of a `-p` file."""
 STATS_CATEGORIES: Final = ("knet", "ipc", "totem", "schedmiss", "all")
 ALL_CHANGES: Final = cmap.Track.ADD | cmap.Track.DELETE | cmap.Track.MODIFY
