@@ -80,81 +80,75 @@ the message. Both use Corosync's own libcpg over shared memory, and the daemons 
         | request ring                                 ^ event ring
    1 ShmConnection                                9 ShmConnection
         |                                              |
-   2 NodeDriver ----------+                       8 Cpg
-        |                 | fast path:                 ^
-   3 Cpg                  | the token is held          |<--------------+
-        |                 | here, and nothing          |               | fast path:
-   4 Totem's send queue   | is queued             7 Totem's store      | the message
-        | the token       |                            ^               | is the next
-   5 Ordering             |                            |               | in order
-        |<----------------+                         NodeCore ----------+
+   2 NodeDriver                                   8 Cpg
+        |                                              ^
+   3 Cpg                                               | a run of messages
+        | a run of messages                            |
+   4 Totem's send queue                           7 Ordering.accept
+        | the token                                    ^
+   5 Ordering.originate                                |
         |                                              |
    6 LinkedTransport ---------- UDP ------------> LinkedTransport
 ```
 
 1. **The request arrives.** libcpg copies it into its request ring, and writes one byte to a Unix
    socket. The call returns without a reply. The byte wakes {engine/ipc/shm.py
-   ShmConnection._on_stream}, and {engine/ipc/shm.py ShmConnection._serve} takes the request from
-   the ring. {engine/ipc/connection.py QbConnection.submit} checks its header.
-2. **The driver chooses a path**, in {engine/driver/driver.py NodeDriver.submit_client_event}. A
-   single request on an idle node tries the [fast path](#the-fast-paths). The general path goes
-   through {engine/core.py NodeCore.submit} to {engine/services/manager.py ServiceManager.submit}.
+   ShmConnection._on_stream}, and {engine/ipc/shm.py ShmConnection._serve} takes the waiting
+   requests from the ring. From here on, messages travel in runs, and one message is a run of one.
+2. **The driver submits the run** to {engine/core.py NodeCore.submit_run}, from
+   {engine/driver/driver.py NodeDriver.submit_client_run} or, for a single request,
+   {engine/driver/driver.py NodeDriver.submit_client_event}. A message that is safe, or that may
+   have to wait for other clients, goes through {engine/core.py NodeCore.submit} and the fair queue
+   instead, and rejoins this path in step 4.
 3. **CPG adds its header**, with the group's name and the sender's PID, in {engine/services/cpg.py
-   Cpg._on_send}. The result is a `Multicast` effect.
-4. **The message waits for the token.** {engine/driver/driver.py NodeDriver._execute_effects} calls
-   {engine/core.py NodeCore.drain}, which carries effects between the services and the ring.
-   {engine/core.py NodeCore._submit_multicast} passes the message to {engine/totem/machine.py
-   Totem.submit}, or keeps it in a fair queue while the ring is backlogged.
-   {engine/totem/totempg.py SendQueue.push} queues it, and {engine/totem/token_visit.py
+   Cpg.encode_run}.
+4. **The message waits for the token.** {engine/totem/machine.py Totem.try_submit_all} has
+   {engine/totem/totempg.py SendQueue.push} queue the run, and {engine/totem/token_visit.py
    TokenVisit.request_token} asks for the token if another member may be holding it.
 5. **The token orders it.** {engine/totem/token_visit.py TokenVisit.on_token} calls
-   {engine/totem/ordering.py Ordering.visit}. There, {engine/totem/ordering.py Ordering.originate}
-   packs the queued messages and gives each packet the token's next sequence number, which is its
-   place in the total order. Node 1 delivers it to its own clients as in steps 8 and 9.
-   {engine/totem/ordering.py Ordering.send} then emits a `SendAll` effect or, while several members
-   take turns, lets the token carry a small packet. If the token is already held here,
-   {engine/totem/token_visit.py TokenHold.send_queued} sends without waiting for a visit.
-6. **It crosses the network.** {engine/driver/driver.py NodeDriver._send_all} calls
-   {engine/net/sockets/linked.py LinkedTransport.send_all}. {engine/net/ust/frames.py
+   {engine/totem/ordering.py Ordering.visit}, where one test decides whether anything needs repair
+   or is waiting to become safe. {engine/totem/ordering.py Ordering.originate} packs the queued
+   messages, and {engine/totem/ordering.py Ordering.sequence} gives each packet the token's next
+   sequence number, which is its place in the total order. Node 1 delivers it to its own clients as
+   in steps 8 and 9. {engine/totem/ordering.py Ordering._send} then emits a `SendAll` effect or,
+   while several members take turns, lets the token carry a small packet. If the token is already
+   held here, {engine/totem/token_visit.py TokenHold.send_queued} sends without waiting for a visit.
+6. **It crosses the network.** {engine/driver/driver.py NodeDriver._execute_effects} takes the
+   effects from {engine/core.py NodeCore.drain}, and {engine/driver/driver.py NodeDriver._send_all}
+   calls {engine/net/sockets/linked.py LinkedTransport.send_all}. {engine/net/ust/frames.py
    FrameSealer.seal} encrypts the datagram once for all peers, and {engine/net/sockets/datagrams.py
    Sender.send_each} sends it to each. On node 2, {engine/net/sockets/link.py Link._read} passes it
    to {engine/net/sockets/linked.py LinkedTransport._on_reads}, which has it authenticated and
    decrypted. It reaches {engine/core.py NodeCore.receive} through {engine/driver/driver.py
    NodeDriver.received}.
-7. **Node 2 puts it in order**, unless the fast path has taken it. {engine/totem/machine.py
-   Totem.receive} decodes it, and {engine/totem/token_visit.py TokenVisit.on_mcast} stores it. Once
-   no earlier packet is missing, {engine/totem/delivery.py Delivery.deliver} unpacks it and emits a
-   `Delivered` effect. With `CPG_TYPE_SAFE`, it would also wait until every member has the packet.
-8. **CPG finds the receivers.** {engine/core.py NodeCore._deliver} passes the effect to
-   {engine/services/manager.py ServiceManager.receive}. {engine/services/cpg.py Cpg.on_mcast} looks
-   up the group, and {engine/services/cpg.py Cpg.deliver_libcpg} emits a `Notify` effect for each of
-   its local clients.
-9. **The callback runs.** The driver hands each `Notify` to {engine/ipc/server.py Clients.notify},
+7. **Node 2 puts it in order.** {engine/totem/machine.py Totem.receive} decodes it, and
+   {engine/totem/ordering.py Ordering.accept} stores it, whether it was multicast or came with the
+   token. Once no earlier packet is missing, {engine/totem/delivery.py Delivery.deliver} unpacks it
+   and emits a `Delivered` effect. With `CPG_TYPE_SAFE`, it would also wait until every member has
+   the packet.
+8. **CPG finds the receivers.** {engine/core.py NodeCore._dispatch_ring_effects} passes each run of
+   deliveries to {engine/services/manager.py ServiceManager.receive}. {engine/services/cpg.py
+   Cpg.deliver} looks up the group, and emits one effect for each of its local clients: `Notify`, or
+   `NotifyAll` for several messages.
+9. **The callback runs.** The driver hands a `Notify` to {engine/ipc/server.py Clients.notify},
    and {engine/ipc/connection.py QbConnection.notify} queues it. {engine/ipc/shm.py
    ShmConnection.flush} writes it to the client's event ring, and one byte to its socket. That wakes
    `cpg_dispatch`, which calls the program's `cpg_deliver_fn`.
 
-### The fast paths
+### The early returns
 
-Each of these either does all the work of the steps that it replaces, or changes nothing and leaves
-the message to the general path. The other node cannot tell which path was taken.
+Each of these either does all the work of the steps that it skips, or changes nothing. The other
+node cannot tell whether one was taken.
 
-* **Sending** branches off in step 2, and replaces steps 3 to 5. {engine/core.py NodeCore.relay}
-  calls {engine/services/manager.py ServiceManager.relay}, {engine/services/cpg.py Cpg.relay} and
-  {engine/totem/machine.py TotemFastPath.try_fast_send}. It needs an agreed message that fits in
-  one packet, a token that is held on this node, empty queues and a ring without Corosync members.
-* **Receiving** branches off at the end of step 6, and replaces step 7.
-  {engine/totem/machine.py TotemFastPath.try_fast_receive} takes a packet that is the next in order
-  and holds one whole agreed message.
-* **The token's visit** has {engine/totem/machine.py TotemFastPath.try_fast_visit}, which delivers
-  what the token carries, sends a queued message and passes the token on. It needs a ring without
-  Corosync members, no missing or unconfirmed safe message, and at most one message in the queue.
-* **The transport** has its own pair within step 6, for a datagram that needs no fragmentation:
+* **Sending while the token is held here** skips the queue in steps 3 to 5. {engine/core.py
+  NodeCore.relay} calls {engine/services/cpg.py Cpg.relay} and {engine/totem/token_visit.py
+  TokenHold.try_send}, which uses the same `Ordering.sequence` and flow control. It needs an agreed
+  message that fits in one packet, empty queues and a ring without Corosync members.
+* **Draining at once**, in {engine/totem/machine.py Totem.try_drain_all}, skips the checks of the
+  lease and of back-pressure while neither can have changed.
+* **A datagram that needs no fragmentation** skips the transport's list of effects in step 6, in
   {engine/net/ust/machine.py SecureTransport.try_fast_send} and {engine/net/ust/machine.py
   SecureTransport.try_fast_receive}.
-* **A burst** branches off in step 1. {engine/core.py NodeCore.submit_run} queues a client's
-  consecutive messages in one pass, as it does a single one just after the token has left. On the
-  receiving side, {engine/services/cpg.py Cpg.deliver_run} does step 8 for many messages together.
 
 ## One write
 

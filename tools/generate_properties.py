@@ -28,8 +28,8 @@ services and the secure transport.
 
 The checkers are in `src/unisono/testing/simulator/checkers`. Those for the secure transport, cuts
 and availability run only in the project's own campaigns, and are in `tests/simulation/checkers`. A
-run also fails if a state machine raises an exception, the simulation livelocks, a client receives
-an unexpected error, or the ring's fast path behaves differently from its general path.
+run also fails if a state machine raises an exception, the simulation livelocks or a client receives
+an unexpected error.
 
 """
 

@@ -116,7 +116,7 @@ CPG: Final = (
         "first-client-gets-the-message",
         "A message is delivered only to the first libcpg client on each node.",
         Cpg,
-        "deliver_libcpg",
+        "_notify_libcpg",
         "for client in group.libcpg:",
         "for client in group.libcpg[:1]:",
     ),

@@ -4,7 +4,7 @@ from typing import Final
 
 from tests.mutants.mutant import Mutant
 from unisono.engine.totem.delivery import Delivery
-from unisono.engine.totem.machine import Totem, TotemFastPath
+from unisono.engine.totem.machine import Totem
 from unisono.engine.totem.ordering import Ordering, Retransmission
 from unisono.engine.totem.ring import Ring
 from unisono.engine.totem.sort_queue import SortQueue
@@ -16,8 +16,8 @@ ORDERING: Final = (
         "Delivery skips a missing message.",
         Delivery,
         "deliver",
-        "    next_seq = (seq + 1) & SEQ_MASK\n    while",
-        "    next_seq = min((each for each in messages if each > seq), default=0)\n    while",
+        "store.aru:\n        seq = (seq + 1) & SEQ_MASK",
+        "store.high:\n        seq = min(each for each in store.messages if each > seq)",
     ),
     Mutant(
         "safe-is-agreed",
@@ -56,7 +56,7 @@ ORDERING: Final = (
         "A token visit does not restart the token timeout.",
         TokenVisit,
         "on_token",
-        "sender.restart_timers(now)",
+        "self._deadlines[Timer.TOKEN] = now + self._context.settings.token_timeout_ns",
         "pass",
     ),
     Mutant(
@@ -71,9 +71,9 @@ ORDERING: Final = (
         "token-accepted-twice",
         "A token with the same token_seq as the previous one is accepted.",
         Ordering,
-        "_token_seq_floor",
-        "return seq_add(self.token_seq, len(self.members) - 1)",
-        "return seq_add(self.token_seq, -1)",
+        "is_next",
+        "floor + len(self.members) - 1",
+        "floor - 1",
     ),
     Mutant(
         "token-of-other-ring",
@@ -87,8 +87,8 @@ ORDERING: Final = (
         "multicast-of-other-ring",
         "A message from another ring with the same representative is accepted.",
         Totem,
-        "_dispatch",
-        "message.ring is ring.id or message.ring == ring.id",
+        "receive",
+        "message.ring is ring.id",
         "message.ring.rep == ring.id.rep",
     ),
     Mutant(
@@ -165,53 +165,30 @@ ORDERING: Final = (
         "self.aru = self.high\n",
     ),
     Mutant(
-        "alone-not-counted",
-        "A fast path message is not counted in the token's fcc.",
-        TotemFastPath,
-        "try_fast_send",
-        "token.fcc += 1",
-        "pass",
-    ),
-    Mutant(
         "alone-over-a-gap",
-        "The fast path delivers a message although an earlier one is missing.",
-        TotemFastPath,
-        "try_fast_receive",
-        "not (seq - 1) & SEQ_MASK == store.aru == store.high == store.delivered",
-        "not seq > store.high",
-    ),
-    Mutant(
-        "alone-is-never-safe",
-        "The fast path delivers a safe message before all members have it.",
-        TotemFastPath,
-        "_decode_single",
-        "or guarantee\n",
-        "",
+        "A message that follows the highest one closes an earlier gap.",
+        SortQueue,
+        "add",
+        "if self.aru == self.high == (seq - 1)",
+        "if self.high == (seq - 1)",
     ),
 )
 CARGO: Final = (
-    Mutant(
-        "fast-visit-not-counted",
-        "A message that is sent on a fast visit is not counted in the token's fcc.",
-        TotemFastPath,
-        "try_fast_visit",
-        "token.fcc + len(new) - flow.my_trc",
-        "token.fcc - flow.my_trc",
-    ),
     Mutant(
         "cargo-counts-as-safe",
         "A carried message counts as safe before it has reached the remaining members.",
         TokenVisit,
         "on_token",
-        "self._store(message, store)",
-        "message.guarantee = 0; self._store(message, store)",
+        "ordering.accept(token.cargo, store)",
+        "[setattr(each, 'guarantee', 0) for each in token.cargo]; "
+        "ordering.accept(token.cargo, store)",
     ),
     Mutant(
         "cargo-out-of-order",
         "Carried messages are stored under each other's sequence numbers.",
-        TokenVisit,
-        "on_token",
-        "for message in token.cargo:",
-        "for message, message.seq in zip(token.cargo, [each.seq for each in token.cargo][::-1]):",
+        Ordering,
+        "accept",
+        "for message in messages:",
+        "for message, message.seq in zip(messages, [each.seq for each in messages][::-1]):",
     ),
 )

@@ -3,16 +3,17 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
+from unisono.engine.totem import totempg
 from unisono.engine.totem.delivery import Delivery
 from unisono.engine.totem.ordering import Ordering
-from unisono.engine.totem.totempg import Assembler, SendQueue, _QueuedMessage
+from unisono.engine.totem.totempg import Assembler, SendQueue
 
 PACKING: Final = (
     Mutant(
         "fragment-one-byte-late",
         "Later fragments are offset by one byte.",
-        _QueuedMessage,
-        "slice",
+        totempg,
+        "_slice",
         "[start - prefix_length : end - prefix_length]",
         "[start - prefix_length + 1 : end - prefix_length + 1]",
     ),
@@ -21,10 +22,10 @@ PACKING: Final = (
         "A message that exactly fills a packet is dequeued but not sent.",
         SendQueue,
         "next_packet",
-        "        safe = safe or message.safe\n",
-        "        if lengths and space == end - offset + LENGTH_BYTES:\n"
+        "        safe = safe or is_safe\n",
+        "        if lengths and space == part + LENGTH_BYTES:\n"
         "            break\n"
-        "        safe = safe or message.safe\n",
+        "        safe = safe or is_safe\n",
     ),
     Mutant(
         "fragment-number-is-one",

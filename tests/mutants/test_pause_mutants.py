@@ -1,13 +1,15 @@
-"""Mutants that let input from before a pause count, each with the scenario that exposes it."""
+"""Mutants of pauses and of the window, each with the scenario that exposes it."""
 
 from collections.abc import Callable
 
 import pytest
 
-from tests.engine.totem import test_fast_path
+from tests.engine.totem import test_early_returns
 from tests.engine.totem import test_pauses as scenarios
 from tests.mutants.mutant import Mutant
-from unisono.engine.totem.machine import Totem, TotemFastPath
+from unisono.engine.totem.machine import Totem
+from unisono.engine.totem.ordering import Ordering
+from unisono.engine.totem.token_visit import TokenHold
 
 Scenario = Callable[[pytest.MonkeyPatch], None]
 is_discarded = scenarios.test_datagram_from_before_a_pause_is_discarded
@@ -26,36 +28,58 @@ CASES: list[tuple[Mutant, Scenario]] = [
     ),
     (
         Mutant(
-            "fast-path-ignores-a-pause",
-            "The fast path delivers a message that has waited through a pause.",
-            TotemFastPath,
-            "_is_ready",
-            "or self._pause.was_paused(now)",
-            "",
+            "multicast-ignores-a-pause",
+            "A message that has waited through a pause is delivered.",
+            Totem,
+            "_admit_input",
+            "if ring.pause.was_paused(now):",
+            "if False:",
         ),
         lambda patch: is_discarded("multicast", False, patch),
     ),
     (
         Mutant(
-            "fast-path-ignores-the-flush",
-            "The fast path delivers a stale message that the driver has read already.",
-            TotemFastPath,
-            "_is_ready",
-            "or self._pause.is_flushing",
-            "",
+            "multicast-ignores-the-flush",
+            "A stale message that the driver has read already is delivered.",
+            Totem,
+            "_admit_input",
+            "return not ring.pause.is_flushing",
+            "return True",
         ),
         lambda patch: is_discarded("multicast", True, patch),
     ),
     (
         Mutant(
-            "fast-drain-ignores-the-lease",
+            "drain-ignores-the-lease",
             "The services are not told that the lease has expired during a pause.",
-            TotemFastPath,
-            "try_fast_drain",
+            Totem,
+            "try_drain_all",
             "or now >= self._ring.leases.expires_at",
             "",
         ),
-        lambda _: test_fast_path.test_fast_drain_needs_the_lease(),
+        lambda _: test_early_returns.test_draining_at_once_needs_the_lease(),
+    ),
+    (
+        Mutant(
+            "alone-not-counted",
+            "A message that bypasses the queue is not counted in the token's fcc.",
+            TokenHold,
+            "try_send",
+            "flow.count(token, flow.my_trc + 1, 0)",
+            "pass",
+        ),
+        lambda _: test_early_returns.test_try_send_stops_before_the_window_is_full(),
+    ),
+    (
+        Mutant(
+            "visit-not-counted",
+            "A message that is sent on a visit is not counted in the token's fcc.",
+            Ordering,
+            "visit",
+            "resent + len(messages)",
+            "resent",
+        ),
+        lambda _: test_early_returns.test_message_that_is_sent_on_a_visit_counts_in_the_window(),
     ),
 ]
 

@@ -4,7 +4,6 @@ from dataclasses import replace
 from random import Random
 
 from tests.simulation.campaign_cluster import CampaignCluster
-from tests.simulation.fast_path import RandomFastPath
 from unisono._base.ids import SECOND, NodeId
 from unisono.testing.simulator.checkers import ring_checkers
 from unisono.testing.simulator.cluster import ring_settings
@@ -21,7 +20,6 @@ def run_conversation(seed: int) -> CampaignCluster:
     cluster = CampaignCluster(
         nodes, seed=str(seed), settings=settings, options=quiet, checkers=ring_checkers()
     )
-    cluster.world.short_way = RandomFastPath(seed)
     for node in nodes:
         cluster.start(node)
     assert cluster.run_until_converged(10 * SECOND)

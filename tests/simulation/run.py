@@ -19,11 +19,7 @@ from tests.simulation.checkers import (
     secure_checkers,
 )
 from tests.simulation.clients import SimulatedIpc, ipc_of
-from tests.simulation.fast_path import (
-    RandomFastPath,
-    choose_core_fast_path,
-    choose_transport_fast_path,
-)
+from tests.simulation.fast_path import choose_core_fast_path, choose_transport_fast_path
 from tests.simulation.faults import apply, is_byzantine
 from tests.simulation.gray.cluster import GrayCluster, gray_checkers, gray_cluster
 from tests.simulation.idle_check import check_idle
@@ -149,7 +145,6 @@ def _build(plan: Plan, checkers: Sequence[Checker]) -> CampaignCluster:
     )
     cluster.world.expected_votes = expected_votes
     cluster.world.transports = transports
-    cluster.world.short_way = RandomFastPath(plan.seed)
     cluster.world.uses_transport_fast_path = choose_transport_fast_path(plan.seed)
     cluster.world.uses_core_fast_path = choose_core_fast_path(plan.seed)
     if plan.stack != RING:

@@ -52,12 +52,9 @@ class StubServices:
         self._hellos_from: set[NodeId] = set()
         self._effects: list[Multicast | SyncFinished | Leave] = []
 
-    def receive(self, event: Delivered | ConfigurationChanged, now: int) -> None:
-        """Handle a delivery or a configuration change from the ring."""
-        if isinstance(event, Delivered):
-            if event.group == HELLO:
-                self._on_hello(event)
-        elif event.kind is ConfigurationKind.TRANSITIONAL:
+    def install(self, event: ConfigurationChanged, now: int) -> None:
+        """Handle a configuration change from the ring."""
+        if event.kind is ConfigurationKind.TRANSITIONAL:
             self.accepting = False
             self._ring = NO_RING
         else:
@@ -67,10 +64,11 @@ class StubServices:
             hello = _HELLO_LAYOUT.pack(event.ring.rep, event.ring.seq, self._node)
             self._effects.append(Multicast(HELLO, hello))
 
-    def receive_all(self, messages: list[Delivered], now: int) -> None:
+    def receive(self, messages: list[Delivered], now: int) -> None:
         """Handle consecutive deliveries from the ring."""
         for message in messages:
-            self.receive(message, now)
+            if message.group == HELLO:
+                self._on_hello(message)
 
     def _on_hello(self, event: Delivered) -> None:
         rep, seq, _ = _HELLO_LAYOUT.unpack(event.payload)
@@ -91,7 +89,7 @@ class StubServices:
         del client
 
     def relay(self, *_request: object) -> None:
-        """Decline the fast path for every request."""
+        """Send no request at once."""
 
     def encode_run(self, *_request: object) -> list[bytes]:
         """Return no messages, because the stub has no clients."""

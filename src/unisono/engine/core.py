@@ -122,18 +122,10 @@ class Ring(Protocol):
     def try_submit_all(self, group: bytes, payloads: Sequence[Buffer], now: Nanos) -> bool:
         """Queue several agreed messages, or queue none and return False."""
 
-    def try_fast_send(self, group: bytes, payload: Buffer, now: Nanos) -> list[Any] | None:
+    def try_send(self, group: bytes, payload: Buffer, now: Nanos) -> list[Any] | None:
         """Send an agreed message now and return its effects, or None if it must be queued."""
 
-    def try_fast_receive(
-        self, datagram: Buffer, source: NodeId | None, now: Nanos
-    ) -> Delivered | None:
-        """Deliver the next message directly, or return None if `receive` must be used."""
-
-    def try_fast_visit(self, datagram: Buffer, now: Nanos) -> bool:
-        """Process an ordinary token as `receive` would, or return False if that must be used."""
-
-    def try_fast_drain(self, now: Nanos) -> list[Any] | None:
+    def try_drain_all(self, now: Nanos) -> list[Any] | None:
         """Return all effects at once if the lease holds, or None if `drain` must be used."""
 
     def expire(self, now: Nanos) -> None:
@@ -160,19 +152,19 @@ class Services(Protocol):
     def reader(self, client: ClientId) -> Reader | None:
         """Return what flow control needs to know about `client`, or None if it is gone."""
 
-    def receive(self, event: Any, now: Nanos) -> None:
-        """Process a message or configuration change from the ring."""
+    def receive(self, messages: list[Delivered], now: Nanos) -> None:
+        """Process a run of messages from the ring."""
 
-    def receive_all(self, messages: list[Delivered], now: Nanos) -> None:
-        """Process consecutive messages from the ring, as `receive` would one by one."""
+    def install(self, change: ConfigurationChanged, now: Nanos) -> None:
+        """Process a configuration change from the ring."""
 
     def submit(self, request: Any, now: Nanos) -> Any:
         """Process a request from a client or from the daemon."""
 
     def relay(
-        self, client: ClientId, message: memoryview, try_fast_send: Any, now: Nanos
+        self, client: ClientId, message: memoryview, try_send: Any, now: Nanos
     ) -> list[Any] | None:
-        """Send a client's message on the fast path and return the effects, or return None."""
+        """Send a client's message with `try_send` and return the effects, or return None."""
 
     def encode_run(self, client: ClientId, messages: Iterable[memoryview]) -> list[bytes]:
         """Return the ring messages for the leading requests that do nothing but multicast."""
@@ -187,39 +179,12 @@ class Services(Protocol):
         """Remove and return the pending effects, in order."""
 
 
-class FastPath:
-    """The policy for using the ring's fast paths; this default uses them whenever possible."""
-
-    def send(self, ring: Ring, request: Multicast, now: Nanos) -> list[Any] | None:
-        """Return the effects, local delivery first, or None if `request` must be submitted."""
-        return (
-            None if request.guarantee else ring.try_fast_send(request.group, request.payload, now)
-        )
-
-    def receive(
-        self, ring: Ring, datagram: Buffer, source: NodeId | None, now: Nanos
-    ) -> Delivered | None:
-        """Return the delivered message, or None if the datagram needs the general path."""
-        return ring.try_fast_receive(datagram, source, now)
-
-    def visit(self, ring: Ring, datagram: Buffer, now: Nanos) -> bool:
-        """Return True if the datagram was a token that the ring has now processed."""
-        return ring.try_fast_visit(datagram, now)
-
-    def drain(self, ring: Ring, now: Nanos) -> list[Any] | None:
-        """Return all of the ring's effects, or None if they must be drained in rounds."""
-        return ring.try_fast_drain(now)
-
-
-FAST_PATH: Final = FastPath()
-
-
 class NodeCore:
     """One node's ring and services. The driver feeds it input and executes the drained effects."""
 
     __slots__ = (
-        "_effects", "_fast_path", "_has_lease", "_has_more_work", "_has_pending_request",
-        "_has_ring_work", "_has_service_work", "_is_query_mode", "_left", "_observed", "_poll_at",
+        "_effects", "_has_lease", "_has_more_work", "_has_pending_request", "_has_ring_work",
+        "_has_service_work", "_is_calm", "_is_query_mode", "_left", "_observed", "_poll_at",
         "_polled_at", "_queues", "_refused", "_refused_in_sync", "_ring", "_services",
         "_share_level", "_view", "fair_queue", "has_synced", "paused", "readers",
     )  # fmt: skip
@@ -233,7 +198,6 @@ class NodeCore:
         bounds: Bounds = BOUNDS,
         process_name: Callable[[int], str] = lambda _: "",
         observed: Collection[type] = (),
-        fast_path: FastPath = FAST_PATH,
     ) -> None:
         """Connect `ring` and `services`.
 
@@ -245,12 +209,10 @@ class NodeCore:
             process_name: Returns the name of the process with a given pid, or "" if unknown.
             observed: Types of internal events, such as `Delivered` or `Multicast`, that are also
                 emitted as effects.
-            fast_path: The fast path policy, which the simulator replaces.
         """
         self._ring = ring
         self._services = services
         self._queues = queues
-        self._fast_path = fast_path
         self._observed = frozenset(observed)
         self._effects: list[Any] = []
         self._refused: deque[Multicast] = deque()
@@ -263,6 +225,8 @@ class NodeCore:
         """Whether a request was submitted to the services since they were last drained."""
         self._has_more_work = False
         self._has_lease: bool | None = True
+        self._is_calm = False
+        """Whether the lease was held when last checked, and no client or message is waiting."""
         self._poll_at: Nanos | None = None
         """When to poll the clients' output queues next."""
         self._polled_at = -SLOW_CLIENT_POLL_NS
@@ -285,13 +249,8 @@ class NodeCore:
 
     def receive(self, datagram: Buffer, source: NodeId | None, now: Nanos) -> None:
         """Process one datagram, which must not be modified afterwards."""
-        delivered = self._fast_path.receive(self._ring, datagram, source, now)
-        if delivered is None:
-            if not self._fast_path.visit(self._ring, datagram, now):
-                self._ring.receive(datagram, source, now)
-            self._has_ring_work = True
-        else:
-            self._deliver(delivered, now)
+        self._ring.receive(datagram, source, now)
+        self._has_ring_work = True
 
     def submit(self, request: Any, now: Nanos) -> bool:
         """Process a request, and return False if effects must be drained before the next one."""
@@ -323,22 +282,14 @@ class NodeCore:
         return True
 
     def relay(self, client: ClientId, message: memoryview, now: Nanos) -> bool:
-        """Try to send a client's single message on the fast path.
+        """Try to send a client's single message at once, because the token is held here.
 
         On success the message is ordered, and the next `drain` returns its local deliveries and
         then its multicast. Otherwise return False; the caller must then use `submit`.
         """
-        if (
-            self.paused
-            or self._has_service_work
-            or self._has_ring_work
-            or self._effects
-            or self._refused
-            or self.fair_queue.bytes_waiting
-            or self._has_more_work
-        ):
+        if not self._is_calm or self._has_service_work or self._has_ring_work or self._effects:
             return False
-        effects = self._services.relay(client, message, self._ring.try_fast_send, now)
+        effects = self._services.relay(client, message, self._ring.try_send, now)
         if effects is None:
             return False
         if self._observed:
@@ -392,44 +343,27 @@ class NodeCore:
         """Exchange events between the ring and the services, then return the pending effects."""
         if self._has_service_work:
             self._drain_services(now, is_last=True)
-        if self._has_service_work or (self._has_ring_work and not self._try_fast_exchange(now)):
-            if self._has_lease is not False:
-                self._check_lease(now)
-            self._exchange_effects(ROUNDS_PER_ITERATION_MAX, now)
+        if self._has_ring_work and self._is_calm:
+            # Unless the services answer the ring, the lease and the back-pressure stay as they are.
+            effects = self._ring.try_drain_all(now)
+            self._has_ring_work = effects is None
+            if effects:
+                self._dispatch_ring_effects(effects, now)
+            if self._has_service_work:
+                self._drain_services(now, is_last=True)
+        if self._has_ring_work or self._has_service_work:
+            self._exchange_effects(now)
         if self.paused or not self._services.accepting:
             self._update_backpressure()
         pending, self._effects = self._effects, []
         return pending
 
-    def _try_fast_exchange(self, now: Nanos) -> bool:
-        """Do the exchange without the checks that cannot apply, or do nothing and return False.
-
-        Unless the services answer the ring, the lease and the back-pressure stay as they are.
-        """
-        if (
-            not self._has_lease
-            or self.paused
-            or self._refused
-            or self._refused_in_sync
-            or self.fair_queue.bytes_waiting
-            or self.fair_queue.effects
-            or self._ring.queue_level >= QUEUE_CRITICAL
-            or (effects := self._fast_path.drain(self._ring, now)) is None
-        ):
-            return False
-        self._has_more_work = self._has_ring_work = False
-        if effects:
-            self._dispatch_ring_effects(effects, now)
-            if self._has_service_work:
-                self._drain_services(now, is_last=True)
-            if self._has_ring_work or self._has_service_work:
-                self._exchange_effects(ROUNDS_PER_ITERATION_MAX - 1, now)
-        return True
-
-    def _exchange_effects(self, rounds: int, now: Nanos) -> None:
+    def _exchange_effects(self, now: Nanos) -> None:
         ring = self._ring
+        if self._has_lease is not False:
+            self._check_lease(now)
         self._has_more_work = True
-        for _ in range(rounds):
+        for _ in range(ROUNDS_PER_ITERATION_MAX):
             if self._has_service_work:
                 self._drain_services(now, is_last=True)
             effects = ring.drain(now)
@@ -467,7 +401,7 @@ class NodeCore:
     def _check_lease(self, now: Nanos) -> None:
         has_lease = self._ring.has_lease(now, had_lease=self._has_lease)
         if has_lease is not self._has_lease:
-            self._has_lease = has_lease
+            self._has_lease, self._is_calm = has_lease, False
             self._notify_services(LeaseChanged(has_lease), now)
 
     def _notify_services(self, event: LeaseChanged | LeasesRefused, now: Nanos) -> None:
@@ -479,7 +413,11 @@ class NodeCore:
         pending = self._effects
         for event_type, run in groupby(effects, type):
             if event_type is Delivered:
-                self._deliver_all(list(run), now)
+                messages = list(run)
+                if Delivered in self._observed:
+                    pending += messages
+                self._services.receive(messages, now)
+                self._has_service_work = True
             elif event_type is SendAll:
                 if self._has_service_work:  # deliver first, so that clients run while we send
                     self._drain_services(now)
@@ -494,21 +432,6 @@ class NodeCore:
             else:
                 pending += run
 
-    def _deliver_all(self, messages: list[Delivered], now: Nanos) -> None:
-        if len(messages) == 1:
-            self._deliver(messages[0], now)
-            return
-        if Delivered in self._observed:
-            self._effects += messages
-        self._services.receive_all(messages, now)
-        self._has_service_work = True
-
-    def _deliver(self, message: Delivered, now: Nanos) -> None:
-        if self._observed:
-            self._emit_if_observed(message)
-        self._services.receive(message, now)
-        self._has_service_work = True
-
     def _install(self, change: ConfigurationChanged, now: Nanos) -> None:
         self._emit_if_observed(change)
         if change.kind is ConfigurationKind.TRANSITIONAL:
@@ -518,7 +441,7 @@ class NodeCore:
             ring, text = change.ring, format_membership(change, self._left)
             self._effects.append(Log(LogEvent.VIEW_INSTALLED, ring.rep, ring.seq, text))
             self._effects.append(RingInstalled(ring, change.members))
-        self._services.receive(change, now)
+        self._services.install(change, now)
         self._check_lease(now)
         self._has_service_work = True
 
@@ -540,12 +463,12 @@ class NodeCore:
         for effect in effects:
             event_type = type(effect)
             if event_type is Multicast:
-                fast_effects = self._fast_path.send(self._ring, effect, now) if is_single else None
-                if fast_effects is None:
-                    self._submit_multicast(effect, now)
-                else:
+                is_direct = is_single and not effect.guarantee
+                if is_direct and (sent := self._ring.try_send(effect.group, effect.payload, now)):
                     self._emit_if_observed(effect)
-                    self._dispatch_ring_effects(fast_effects, now)
+                    self._dispatch_ring_effects(sent, now)
+                else:
+                    self._submit_multicast(effect, now)
             elif event_type is SyncFinished:
                 self.has_synced = True
                 self._submit_to_ring(effect, now)
@@ -590,9 +513,11 @@ class NodeCore:
                 or self._ring.submit(request, now) is not SubmitResult.ACCEPTED
             ):
                 self.fair_queue.push(request)
+                self._is_calm = False
             elif self._observed:
                 self._emit_if_observed(request)
             return
+        self._is_calm = False  # only the daemon's own messages can fill the send queue
         queue = self._refused if self._services.agreed else self._refused_in_sync
         if not queue and self._ring.submit(request, now) is SubmitResult.ACCEPTED:
             if self._observed:
@@ -655,6 +580,8 @@ class NodeCore:
             self._effects += (ResumeClients(), Log(LogEvent.CLIENTS_RESUMED))
         if self.paused or self._is_query_mode:
             self._update_query_mode(level)
+        is_behind = self.paused or self._refused_in_sync or self.fair_queue.bytes_waiting
+        self._is_calm = bool(self._has_lease) and not (is_behind or self._has_more_work)
 
     def _update_query_mode(self, level: float) -> None:
         """Keep answering queries during sync, unless messages are backed up."""

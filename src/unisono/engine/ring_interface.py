@@ -11,7 +11,7 @@ from enum import Enum, IntEnum
 from typing import NamedTuple, TypeAlias
 
 from unisono._base.event import event
-from unisono._base.ids import Buffer, ClientId, NodeId, RingId, Seq
+from unisono._base.ids import Buffer, ClientId, NodeId, RingId
 from unisono.engine.quorum import Electorate
 
 
@@ -126,7 +126,7 @@ class Delivered:
     group: bytes
     payload: memoryview
     ring: RingId
-    seq: Seq
+    seq: int
 
 
 @event

@@ -42,7 +42,7 @@ def test_full_packet_fits_netmtu_in_both_families(
     host = StaticHost(names=("x",), addresses=(address,))
     settings = read(conf(totem, node(address, 1)), host).settings.ring
     queue = SendQueue(packet_capacity(settings.net_mtu_bytes))
-    queue.push(b"g", bytes(4 * limit), safe=False)
+    queue.push(b"g", [bytes(4 * limit)], safe=False)
     packet = queue.next_packet()
     assert packet is not None
     assert limit - 40 < headers + MCAST_HEADER_BYTES + sum(map(len, packet.buffers)) <= limit

@@ -1,4 +1,4 @@
-"""The Python calls that one message costs in the cores of all nodes, when each sends and waits."""
+"""The calls and bytecodes that one message costs in all nodes' cores, when senders wait for it."""
 
 import sys
 from collections import Counter
@@ -33,7 +33,7 @@ REQUEST = memoryview(cpg.encode_mcast(bytes(64), cpg.GUARANTEE_AGREED))
 class Cluster(Harness[Any]):
     """Node cores, each with a libcpg client that answers its own message with the next one."""
 
-    def __init__(self, count: int) -> None:
+    def __init__(self, count: int, senders: int) -> None:
         super().__init__()
         self.sent = 0
         for number in range(1, count + 1):
@@ -45,7 +45,7 @@ class Cluster(Harness[Any]):
             self.submit(number, ClientConnected(CLIENT, Service.CPG, Credentials(PID, 0, 0)))
             self.submit(number, ClientRequest(CLIENT, memoryview(cpg.encode_join(b"g", PID, 0))))
         self.run(20)
-        for number in self.machines:
+        for number in range(1, senders + 1):
             self.transmit(number, number, REQUEST)
 
     def drain(self, machine: NodeCore) -> list[Any]:
@@ -91,7 +91,7 @@ class Cluster(Harness[Any]):
 
 def count_calls(nodes: int) -> dict[str, float]:
     """Return the calls per message in each layer, with those of its helpers from other packages."""
-    cluster, calls = Cluster(nodes), Counter[str]()
+    cluster, calls = Cluster(nodes, nodes), Counter[str]()
     cluster.run_messages(MESSAGES)
     layers: list[str] = []
 
@@ -116,7 +116,34 @@ def count_calls(nodes: int) -> dict[str, float]:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("nodes", "calls_max"), [(3, 95), (5, 102)])
+@pytest.mark.parametrize(("nodes", "calls_max"), [(3, 116), (5, 127)])
 def test_calls_per_message(nodes: int, calls_max: int) -> None:
     calls = count_calls(nodes)
     assert 0 < sum(calls.values()) <= calls_max, calls
+
+
+def count_bytecodes(nodes: int, senders: int) -> int:
+    """Return the bytecodes per message in the engine, including the harness's polling."""
+    cluster, count = Cluster(nodes, senders), 0
+    cluster.run_messages(MESSAGES)
+
+    def record(frame: FrameType, event: str, _argument: object) -> Any:
+        nonlocal count
+        count += event == "opcode"
+        frame.f_trace_opcodes = True
+        return record if frame.f_code.co_filename.startswith(str(ENGINE)) else None
+
+    previous = sys.gettrace()
+    sys.settrace(record)
+    try:
+        cluster.run_messages(MESSAGES)
+    finally:
+        sys.settrace(previous)
+    return count // MESSAGES
+
+
+@pytest.mark.long
+@pytest.mark.skipif(sys.version_info >= (3, 12), reason="each version has its own bytecodes")
+@pytest.mark.parametrize(("senders", "bytecodes_max"), [(3, 4_950), (1, 3_890)])
+def test_bytecodes_per_message(senders: int, bytecodes_max: int) -> None:
+    assert 0 < count_bytecodes(3, senders) <= bytecodes_max

@@ -72,13 +72,11 @@ class Ring:
             self.taken += payloads
         return not self.is_full
 
-    def try_fast_send(self, group: bytes, payload: Any, now: Nanos) -> None: ...
-    def try_fast_receive(self, datagram: Any, source: Any, now: Nanos) -> None: ...
-    def try_fast_visit(self, datagram: Any, now: Nanos) -> None: ...
+    def try_send(self, group: bytes, payload: Any, now: Nanos) -> None: ...
     def expire(self, now: Nanos) -> None: ...
     def deadline(self) -> None: ...
 
-    def try_fast_drain(self, now: Nanos) -> list[Any] | None:
+    def try_drain_all(self, now: Nanos) -> list[Any] | None:
         return None
 
     def drain(self, now: Nanos | None = None) -> list[Any]:
@@ -97,12 +95,10 @@ class Services:
     def reader(self, client: ClientId) -> Reader:
         return Reader(NodeId(1), Pid(7), b"g")
 
-    def receive(self, event: Any, now: Nanos) -> None:
-        self.effects.append(Notify(CLIENT, [event.payload]))
+    def receive(self, messages: list[Delivered], now: Nanos) -> None:
+        self.effects += [Notify(CLIENT, [message.payload]) for message in messages]
 
-    def receive_all(self, messages: list[Delivered], now: Nanos) -> None:
-        for message in messages:
-            self.receive(message, now)
+    def install(self, change: Any, now: Nanos) -> None: ...
 
     def encode_run(self, client: ClientId, messages: Any) -> list[bytes]:
         return list(map(bytes, messages))
@@ -134,7 +130,7 @@ def run_once(core: NodeCore) -> list[Any]:
 
 
 class FastRing(Ring):
-    """A stub ring whose lease can be lost, and which may offer its effects on the fast path."""
+    """A stub ring whose lease can be lost, and which may offer all its effects at once."""
 
     def __init__(self, *, is_fast: bool) -> None:
         super().__init__()
@@ -145,7 +141,7 @@ class FastRing(Ring):
     def has_lease(self, now: Nanos, *, had_lease: bool | None) -> bool | None:
         return self.lease
 
-    def try_fast_drain(self, now: Nanos) -> list[Any] | None:
+    def try_drain_all(self, now: Nanos) -> list[Any] | None:
         if not (self.is_fast and self.lease):
             return None
         self.fast_drains += 1
@@ -155,10 +151,11 @@ class FastRing(Ring):
 class AnsweringServices(Services):
     """Stub services that multicast an answer to some deliveries."""
 
-    def receive(self, event: Any, now: Nanos) -> None:
-        super().receive(event, now)
-        if event.payload == b"question":
-            self.effects.append(Multicast(b"g", b"answer"))
+    def receive(self, messages: list[Delivered], now: Nanos) -> None:
+        for message in messages:
+            super().receive([message], now)
+            if message.payload == b"question":
+                self.effects.append(Multicast(b"g", b"answer"))
 
     def submit(self, request: Any, now: Nanos) -> None:
         self.effects.append(request)
@@ -171,6 +168,8 @@ def run_random_steps(ring: FastRing, seed: int) -> list[Any]:
     for _ in range(500):
         ring.lease = random.choices((True, False, None), (20, 1, 1))[0]
         ring.queue_level = random.choices((0.0, 0.7, 0.8), (20, 2, 1))[0]
+        if ring.queue_level == 0.8:  # only the daemon's own messages fill the queue this far
+            core.submit(Multicast(b"g", b"own"), Nanos(0))
         ring.is_full = random.random() < 0.2
         services.accepting, services.agreed = random.random() < 0.95, random.random() < 0.9
         for text in random.choices((b"text", b"question", b""), k=random.randrange(3)):
@@ -185,7 +184,7 @@ def run_random_steps(ring: FastRing, seed: int) -> list[Any]:
 
 
 @in_one_test("seed", fuzzed(range(3)))
-def test_fast_exchange_matches_the_general_one(seed: int) -> None:
+def test_draining_at_once_matches_draining_in_rounds(seed: int) -> None:
     fast, general = FastRing(is_fast=True), FastRing(is_fast=False)
     assert run_random_steps(fast, seed) == run_random_steps(general, seed)
     assert fast.fast_drains > 0

@@ -1,7 +1,6 @@
-"""Tests that sending and delivering CPG messages in runs is equivalent to doing so one by one."""
+"""Tests of runs of CPG messages, whose length must not change what clients receive."""
 
 from random import Random
-from unittest.mock import ANY
 
 from tests.engine.services.bus import NOW, Bus, cluster
 from tests.support.cases import fuzzed, in_one_test
@@ -76,12 +75,10 @@ def test_cached_route_follows_changes_of_its_group(change: str) -> None:
         client.join(b"a")
     bus.settle()
     message = delivered(bus, 2, mcast(b"a", 7, b"text"))
-    cpg = node.engine._context.find(Cpg)
     node.take(message)
-    assert cpg.deliver_run([message], 0) == 1
-    node.flush()
+    stream = bus.stream_client(1)
     if change == "stream client joins":
-        bus.stream_client(1).join(b"a")
+        stream.join(b"a")
     else:
         sender.leave(b"a")
     if change == "group is created again":
@@ -90,18 +87,15 @@ def test_cached_route_follows_changes_of_its_group(change: str) -> None:
         for client in (receiver, sender):
             client.join(b"a")
     bus.settle()
-    if change == "group is created again":
-        node.take(message)
-        assert cpg.deliver_run([message], 0) == 1
-        assert node.engine.drain() == [NotifyAll(receiver.id, ANY)]
-    else:
-        assert cpg.deliver_run([message], 0) == 0
+    node.take(message)
+    assert receiver.messages == [(2, 7, b"text")] * (1 if change == "sender leaves" else 2)
+    assert stream.messages == [(2, 7, b"text")] * (change == "stream client joins")
 
 
 def test_cache_of_routes_is_bounded() -> None:
     bus = with_groups()
     engine = bus.nodes[NodeId(1)].engine
-    engine.receive_all([delivered(bus, 2, mcast(b"a", pid, b"")) for pid in range(300)], NOW)
+    engine.receive([delivered(bus, 2, mcast(b"a", pid, b"")) for pid in range(300)], NOW)
     assert 0 < len(engine._context.find(Cpg).groups.routes) <= 256
 
 
@@ -110,7 +104,7 @@ def test_run_is_one_effect_per_client() -> None:
     node = bus.nodes[NodeId(1)]
     messages = [delivered(bus, 2, mcast(b"a", 7, bytes(size))) for size in (1, 1, 1, 5)]
     node.take(messages[0])
-    node.engine.receive_all(messages, NOW)
+    node.engine.receive(messages, NOW)
     effects = node.engine.drain()
     assert [len(effect.events) for effect in effects if isinstance(effect, NotifyAll)] == [4, 4]
 

@@ -503,7 +503,7 @@ def renumber(ring: Ring, seq: int) -> None:
             token.seq = token.aru = seq
 
 
-def test_ordering_and_fast_path_survive_sequence_wraparound() -> None:
+def test_ordering_and_try_send_survive_sequence_wraparound() -> None:
     ring = held_by_node_2(3)
     ring.send(1, b"safe, and long ago", safe=True)
     sent = 2
@@ -517,7 +517,7 @@ def test_ordering_and_fast_path_survive_sequence_wraparound() -> None:
         sent += 30
         assert ring.machines[3]._ordering.is_flushed()
         ring.run_until(lambda: ring.machines[2]._hold.token is not None)
-        effects = ring.machines[2].try_fast_send(b"g", b"", ring.now)
+        effects = ring.machines[2].try_send(b"g", b"", ring.now)
         assert effects is not None
         for effect in effects:
             ring.apply(2, effect)
@@ -966,6 +966,11 @@ def test_run_of_messages_requests_the_token_or_is_refused_as_a_whole() -> None:
     ring.run_effects(3)
     ring.run_until(ring.all_have(4), limit_ms=2)
     assert ring.deliveries[1][1:] == [(3, b"a"), (3, b"b"), (3, b"c")]
+    while three.has_room(MULTICAST_BYTES_MAX):
+        assert three.try_submit_all(b"g", [bytes(MULTICAST_BYTES_MAX)], ring.now)
+    level = three.queue_level
+    assert not three.try_submit_all(b"g", [b"lost", bytes(MULTICAST_BYTES_MAX - 100)], ring.now)
+    assert three.queue_level == level
     ring.submit(3, Leave())
     assert not three.try_submit_all(b"g", [b"too late"], ring.now)
 
@@ -1605,7 +1610,7 @@ def test_leave_during_sync_completes_sync_first() -> None:
     ring = Ring(1)
     ring.auto_sync = False
     ring.form()
-    ring.machines[1]._ordering.queue.push(b"g", b"accepted before the change", safe=False)
+    ring.machines[1]._ordering.queue.push(b"g", [b"accepted before the change"], safe=False)
     ring.submit(1, Leave())
     assert ring.machines[1].deadline() > ring.now
     assert ring.send(1, b"part of the synchronisation") is SubmitResult.ACCEPTED

@@ -56,7 +56,7 @@ def test_packing_round_trip(sizes: list[int], mtu: int, dense: bool) -> None:
     queue.is_dense = dense
     messages = [payload(number, size) for number, size in enumerate(sizes)]
     for message in messages:
-        queue.push(b"a", message, safe=False)
+        queue.push(b"a", [message], safe=False)
     bodies = packets_of(queue)
     assert all(len(body) <= capacity + wire.PACKET_HEADER_BYTES for body in bodies)
     assert texts(Assembler(), bodies) == messages
@@ -68,21 +68,18 @@ def test_fragment_may_end_anywhere_around_the_group_prefix() -> None:
     prefix_end = len(wire.encode_prefix(group)) + wire.LENGTH_BYTES
     for capacity in range(prefix_end - 1, prefix_end + 2):
         queue = SendQueue(capacity)
-        queue.push(group, message, safe=False)
+        queue.push(group, [message], safe=False)
         assert texts(Assembler(), packets_of(queue)) == [message]
 
 
-def test_run_of_messages_is_queued_completely_or_not_at_all() -> None:
+def test_run_of_messages_is_packed_like_single_ones() -> None:
     singly, together = SendQueue(CAPACITY), SendQueue(CAPACITY)
     messages = [payload(number, size) for number, size in enumerate((0, 64, 3000))]
     for message in messages:
-        singly.push(b"a", message, safe=False)
-    assert together.try_push_all(b"a", messages)
-    assert not together.try_push_all(b"a", [b"", bytes(MULTICAST_BYTES_MAX + 1)])
+        singly.push(b"a", [message], safe=False)
+    together.push(b"a", messages, safe=False)
     assert together.bytes_waiting == singly.bytes_waiting
     assert packets_of(together) == packets_of(singly)
-    together.push(b"a", bytes(SEND_QUEUE_BYTES_MAX - 1000), safe=False)
-    assert not together.try_push_all(b"a", messages)
 
 
 @given(st.lists(SIZES, min_size=1, max_size=6), st.booleans(), st.data())
@@ -92,7 +89,7 @@ def test_orphan_fragments_are_dropped(sizes: list[int], dense: bool, data: st.Da
     queue.is_dense = dense
     messages = [payload(number, size) for number, size in enumerate(sizes)]
     for message in messages:
-        queue.push(b"a", message, safe=False)
+        queue.push(b"a", [message], safe=False)
     bodies = packets_of(queue)
     skipped = data.draw(st.integers(min_value=0, max_value=len(bodies)))
     found = texts(Assembler(), bodies[skipped:])
@@ -106,7 +103,7 @@ def test_dense_packing_fills_packets() -> None:
     queue = SendQueue(capacity)
     queue.is_dense = True
     for number in range(20):
-        queue.push(b"a", payload(number, 35_000), safe=False)
+        queue.push(b"a", [payload(number, 35_000)], safe=False)
     bodies = packets_of(queue)
     assert len(bodies) == 12
     assert all(len(body) > capacity - FRAGMENT_BYTES_MIN for body in bodies[:-1])
@@ -115,7 +112,7 @@ def test_dense_packing_fills_packets() -> None:
 def test_restarted_message_replaces_partial_one() -> None:
     queue = SendQueue(CAPACITY)
     message = payload(1, 5000)
-    queue.push(b"a", message, safe=False)
+    queue.push(b"a", [message], safe=False)
     first = queue.next_packet()
     assert first is not None
     queue.restart_partial()
@@ -128,7 +125,7 @@ def test_restarted_message_replaces_partial_one() -> None:
 def test_reassembly_survives_fragment_number_wraparound() -> None:
     queue = SendQueue(CAPACITY)
     message = bytes(range(256)) * 4096
-    queue.push(b"a", message, safe=False)
+    queue.push(b"a", [message], safe=False)
     bodies = packets_of(queue)
     assert len(bodies) > 2 * 255
     assert texts(Assembler(), bodies) == [message]
@@ -150,7 +147,7 @@ def test_each_origin_has_its_own_reassembly_buffer() -> None:
     queues = {node: SendQueue(CAPACITY) for node in (NodeId(1), NodeId(2))}
     assembler = Assembler()
     for node, queue in queues.items():
-        queue.push(b"a", payload(node, 4000), safe=False)
+        queue.push(b"a", [payload(node, 4000)], safe=False)
     found: dict[NodeId, bytes] = {}
     while any(queues.values()):
         for node, queue in queues.items():
@@ -165,15 +162,15 @@ def test_send_queue_is_bounded_but_accepts_any_first_message() -> None:
     queue = SendQueue(CAPACITY)
     assert queue.has_room(MULTICAST_BYTES_MAX)
     while queue.has_room(100_000):
-        queue.push(b"a", bytes(100_000), safe=False)
+        queue.push(b"a", [bytes(100_000)], safe=False)
     assert queue.bytes_waiting <= SEND_QUEUE_BYTES_MAX
     assert not queue.has_room(100_000)
 
 
 def test_packet_is_safe_if_any_message_is_safe() -> None:
     queue = SendQueue(CAPACITY)
-    queue.push(b"a", b"agreed", safe=False)
-    queue.push(b"a", b"safe", safe=True)
+    queue.push(b"a", [b"agreed"], safe=False)
+    queue.push(b"a", [b"safe"], safe=True)
     packet = queue.next_packet()
     assert packet is not None
     assert packet.safe
@@ -210,8 +207,8 @@ def test_truncated_prefix_is_rejected() -> None:
 def test_repeat_partial_finishes_message_then_resends_it() -> None:
     queue = SendQueue(CAPACITY)
     message = payload(1, 5000)
-    queue.push(b"a", message, safe=False)
-    queue.push(b"a", b"next", safe=False)
+    queue.push(b"a", [message], safe=False)
+    queue.push(b"a", [b"next"], safe=False)
     first = queue.next_packet()
     assert first is not None
     queue.repeat_partial()
@@ -229,6 +226,6 @@ def test_repeat_partial_finishes_message_then_resends_it() -> None:
 
 def test_repeat_partial_without_partial_message_does_nothing() -> None:
     queue = SendQueue(CAPACITY)
-    queue.push(b"a", b"whole", safe=False)
+    queue.push(b"a", [b"whole"], safe=False)
     queue.repeat_partial()
     assert texts(Assembler(), packets_of(queue)) == [b"whole"]

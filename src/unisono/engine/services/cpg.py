@@ -11,12 +11,12 @@ services synchronise, and pauses the senders to `HeldGroups`. The table of group
 
 A busy libcpg client's messages arrive by the hundred. Dispatching each of them through the IPC
 layer, the core and the services would cost more than everything else that a daemon does.
-`encode_run` and `find_run` therefore convert consecutive multicasts in one pass, from requests and
-into DELIVER events.
+`Cpg.encode_run` and `Cpg.deliver` therefore convert a run of multicasts in one pass, from requests
+and into DELIVER events. A single message is a run of one.
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final
 
@@ -40,14 +40,13 @@ from unisono.engine.limits import (
 )
 from unisono.engine.ring_interface import Delivered, Guarantee, Multicast
 from unisono.engine.services.groups import (
-    Envelope,
     Group,
     GroupChange,
     Groups,
     LocalMember,
     MemberState,
 )
-from unisono.engine.services.service import FastSend, Handler, Role, Service, ServiceContext
+from unisono.engine.services.service import Handler, Role, Service, ServiceContext, TrySend
 from unisono.engine.wire.ipc import cpg as ipc
 from unisono.engine.wire.ipc.cpg import (
     Member,
@@ -61,7 +60,7 @@ from unisono.engine.wire.ipc.qb import encode_status
 from unisono.engine.wire.service import cpg as wire
 from unisono.engine.wire.service import extension
 from unisono.engine.wire.service.cpg import MCAST_BYTES, Process
-from unisono.engine.wire.service.header import GROUP_EXTENSION, GROUP_SERVICES, ID
+from unisono.engine.wire.service.header import GROUP_EXTENSION, GROUP_SERVICES
 from unisono.engine.wire.stream_protocol import Batch, batch_header, encode_batch
 
 if TYPE_CHECKING:
@@ -155,7 +154,7 @@ class Cpg(Service):
             wire.PROCJOIN: self.on_procjoin,
             wire.PROCLEAVE: self.on_procleave,
             wire.JOINLIST: self.on_joinlist,
-            wire.MCAST: self.on_mcast,
+            wire.MCAST: self.on_stray_mcast,
             wire.DOWNLIST: self.on_downlist,
             wire.PARTIAL_MCAST: self.on_partial_mcast,
             extension.HELD: self.on_held,
@@ -251,8 +250,18 @@ class Cpg(Service):
 
     # -- libcpg requests ---------------------------------------------------------------------------
 
+    def encode_run(self, connection: CpgClient, requests: Iterable[memoryview]) -> list[bytes]:
+        """Return the ring messages for `requests`, up to the first that is no agreed multicast."""
+        headers, messages = connection.headers, []
+        if headers is not None and connection.name not in self.held.names:
+            for request in requests:
+                if (payload := agreed_payload(request)) is None:
+                    break
+                messages.append(headers.header(len(payload)) + payload)
+        return messages
+
     def relay(
-        self, connection: CpgClient, message: memoryview, try_fast_send: FastSend, now: Nanos
+        self, connection: CpgClient, message: memoryview, try_send: TrySend, now: Nanos
     ) -> list[Any] | None:
         """Order and locally deliver an agreed MCAST in one step."""
         payload, headers = agreed_payload(message), connection.headers
@@ -267,7 +276,7 @@ class Cpg(Service):
             or group.name in self.held.names
         ):
             return None
-        effects = try_fast_send(GROUP_SERVICES, headers.header(len(payload)) + payload, now)
+        effects = try_send(GROUP_SERVICES, headers.header(len(payload)) + payload, now)
         if effects is None:
             return None
         self.delivered += 1
@@ -456,31 +465,43 @@ class Cpg(Service):
 
     # -- messages ----------------------------------------------------------------------------------
 
-    def on_mcast(self, event: Delivered) -> None:
-        """Deliver a message locally, provided that the sender's node has a member in the group."""
-        origin = event.origin
-        field, pid, payload = wire.decode_mcast(event.payload)
-        group = self.groups.by_field.get(field) or self.groups.find_field(field)
+    def deliver(self, messages: list[Delivered], on_other: Callable[[Delivered], None]) -> None:
+        """Deliver the multicasts in a run locally, and pass all else to `on_other`, in order."""
+        events: list[tuple[Buffer, Buffer]] = []
+        group: Group | None = None
+        for message in messages:
+            data, route = message.payload, None
+            if message.group == GROUP_SERVICES:
+                envelope = message.origin, len(data), data[:MCAST_BYTES].tobytes()
+                route = self.groups.routes.get(envelope) or self.groups.find_route(envelope, data)
+            if group and (route is None or route[0] is not group):
+                self._notify_libcpg(group, events)
+                group, events = None, []
+            if route is None:
+                on_other(message)
+                continue
+            group, header, pid = route
+            events.append((header, data[MCAST_BYTES:]))
+            if group.stream:  # each message is a batch of its own
+                self._notify_libcpg(group, events)
+                self._deliver_to_stream(group, message.origin, pid, data[MCAST_BYTES:])
+                group, events = None, []
+        if group:
+            self._notify_libcpg(group, events)
+
+    def _notify_libcpg(self, group: Group, events: list[tuple[Buffer, Buffer]]) -> None:
+        self.delivered += len(events)
+        for client in group.libcpg:
+            self.context.effects.append(
+                NotifyAll(client, events) if len(events) > 1 else Notify(client, [*events[0]])
+            )
+
+    def on_stray_mcast(self, event: Delivered) -> None:
+        """Log a multicast that is malformed, or whose sender's node has no member in the group."""
+        field, pid, _ = wire.decode_mcast(event.payload)
+        self.groups.find_field(field)
         self.delivered += 1
-        if group is None or origin not in group.nodes:
-            self.context.on_log(LogEvent.SENDER_UNKNOWN, origin, pid)
-            return
-        if group.libcpg:
-            self.deliver_libcpg(group, origin, pid, payload)
-        if group.stream:
-            self._deliver_to_stream(group, origin, pid, payload)
-
-    def deliver_run(self, messages: list[Delivered], start: int) -> int:
-        """Deliver the run of one group's multicasts at `start`, and return its length.
-
-        The run ends before anything that needs more than a DELIVER event for libcpg clients.
-        """
-        group, events = find_run(self.groups, messages, start)
-        if group is not None:
-            self.delivered += len(events)
-            for client in group.libcpg:
-                self.context.effects.append(NotifyAll(client, events))
-        return len(events)
+        self.context.on_log(LogEvent.SENDER_UNKNOWN, event.origin, pid)
 
     def deliver_libcpg(
         self, group: Group, origin: NodeId, pid: Pid, payload: bytes | memoryview
@@ -811,59 +832,3 @@ class HeldGroups:
         for member, name in list(self._paused.items()):
             if name not in self.names:
                 self.forget(member)
-
-
-def encode_run(headers: wire.McastHeaders, requests: Iterable[memoryview]) -> list[bytes]:
-    """Return the ring messages for `requests`, up to the first that is not an agreed multicast."""
-    messages = []
-    for request in requests:
-        payload = agreed_payload(request)
-        if payload is None:
-            break
-        messages.append(headers.header(len(payload)) + payload)
-    return messages
-
-
-def find_run(
-    groups: Groups, messages: list[Delivered], start: int
-) -> tuple[Group | None, list[tuple[Buffer, Buffer]]]:
-    """Return the group that `messages[start]` is for, and events for it and its successors.
-
-    The result is (None, []) if that message needs the general path.
-    """
-    events: list[tuple[Buffer, Buffer]] = []
-    group, header, previous = None, b"", None
-    for index in range(start, len(messages)):
-        message = messages[index]
-        if message.group != GROUP_SERVICES:
-            break
-        data = message.payload
-        envelope = message.origin, len(data), data[:MCAST_BYTES].tobytes()
-        if envelope != previous:
-            route = groups.routes.get(envelope) or _route(groups, envelope, data)
-            if route is None:
-                break
-            target, header = route
-            if target.stream or message.origin not in target.nodes:
-                break
-            if events and target is not group:
-                break
-            group, previous = target, envelope
-        events.append((header, data[MCAST_BYTES:]))
-    return group, events
-
-
-def _route(groups: Groups, envelope: Envelope, data: memoryview) -> tuple[Group, bytes] | None:
-    """Return and cache the group and DELIVER header of a valid multicast, or return None."""
-    if len(data) < MCAST_BYTES or ID.unpack_from(data)[0] != wire.MCAST:
-        return None
-    try:
-        field, pid, payload = wire.decode_mcast(data)
-    except WireError:
-        return None
-    group = groups.by_field.get(field)
-    if group is None or group.stream:
-        return None
-    header = group.headers.header(envelope[0], pid, len(payload))
-    groups.add_route(envelope, group, header)
-    return group, header

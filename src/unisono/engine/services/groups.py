@@ -16,6 +16,7 @@ from collections.abc import Iterator, Sequence
 from enum import Enum
 from typing import Final, TypeAlias
 
+from unisono._base.errors import WireError
 from unisono._base.ids import ClientId, Credentials, NodeId, Pid
 from unisono._base.limits import CPG_MEMBERS_MAX, GROUP_NAME_BYTES_MAX, MESSAGE_BYTES_MAX
 from unisono.engine.limits import CPG_PROCESSES_MAX
@@ -28,7 +29,8 @@ from unisono.engine.wire.ipc.cpg import (
     decode_name,
     encode_confchg,
 )
-from unisono.engine.wire.service.cpg import McastHeaders
+from unisono.engine.wire.service.cpg import MCAST, MCAST_BYTES, McastHeaders, decode_mcast
+from unisono.engine.wire.service.header import ID
 from unisono.engine.wire.stream_protocol import Member as StreamMember
 from unisono.engine.wire.stream_protocol import View, encode_view
 
@@ -67,6 +69,10 @@ class Group:
         return index < len(self.members) and self.members[index][:2] == (node_id, pid)
 
 
+Route: TypeAlias = tuple[Group, bytes, Pid]
+"""The group of a multicast, the header of its DELIVER event, and its sender."""
+
+
 class Groups:
     """All process groups in the ring."""
 
@@ -76,8 +82,8 @@ class Groups:
         self.by_name: dict[bytes, Group] = {}
         self.by_field: dict[bytes, Group] = {}
         """A cache of groups by raw name field, which avoids decoding the name of each message."""
-        self.routes: dict[Envelope, tuple[Group, bytes]] = {}
-        """A cache of the group and DELIVER header of valid multicasts, cleared with `by_field`."""
+        self.routes: dict[Envelope, Route] = {}
+        """A cache of the routes of valid multicasts whose origin has a member in the group."""
         self.count = 0
         """The total number of members across all groups."""
 
@@ -86,15 +92,26 @@ class Groups:
         group = self.by_name.get(decode_name(field))
         if group is not None:
             if len(self.by_field) >= _FIELDS_MAX:
-                self._clear_caches()
+                self.by_field.clear()
             self.by_field[field] = group
         return group
 
-    def add_route(self, envelope: Envelope, group: Group, header: bytes) -> None:
-        """Cache the group and the DELIVER header of the multicasts with this envelope."""
+    def find_route(self, envelope: Envelope, data: memoryview) -> Route | None:
+        """Find and cache the route of a message, unless it is not a multicast to be delivered."""
+        origin, size, _ = envelope
+        if size < MCAST_BYTES or ID.unpack_from(data)[0] != MCAST:
+            return None
+        try:
+            field, pid, payload = decode_mcast(data)
+            group = self.by_field.get(field) or self.find_field(field)
+        except WireError:
+            return None
+        if group is None or origin not in group.nodes:
+            return None
         if len(self.routes) >= _ROUTES_MAX:
             self.routes.clear()
-        self.routes[envelope] = group, header
+        route = self.routes[envelope] = group, group.headers.header(origin, pid, len(payload)), pid
+        return route
 
     def has(self, name: bytes, node_id: NodeId, pid: Pid) -> bool:
         """Return True if the process is a member of the group `name`."""
@@ -130,9 +147,10 @@ class Groups:
             group.nodes[node_id] = left
         else:
             del group.nodes[node_id]
+            self.routes.clear()
         if not group.members:
             del self.by_name[name]
-            self._clear_caches()
+            self.by_field.clear()
         return group
 
     def processes(self) -> Iterator[tuple[bytes, Member]]:
@@ -143,10 +161,6 @@ class Groups:
         for name in sorted(self.by_name):
             for member in self.by_name[name].members[:]:
                 yield name, member
-
-    def _clear_caches(self) -> None:
-        self.by_field.clear()
-        self.routes.clear()
 
 
 class MemberState(Enum):

@@ -40,17 +40,17 @@ from unisono.engine.ring_interface import (
 )
 from unisono.engine.services.cfg import Cfg
 from unisono.engine.services.cmap import Cmap
-from unisono.engine.services.cpg import Cpg, CpgClient, encode_run
+from unisono.engine.services.cpg import Cpg
 from unisono.engine.services.groups import LocalMember
 from unisono.engine.services.quorum import Quorum
 from unisono.engine.services.readers import Reader
 from unisono.engine.services.service import (
     Connection,
     Effect,
-    FastSend,
     Role,
     Service,
     ServiceContext,
+    TrySend,
 )
 from unisono.engine.services.stream import Relay, Stream
 from unisono.engine.services.sync import Sync
@@ -95,6 +95,7 @@ class ServiceManager:
     __slots__ = (
         "_connections",
         "_context",
+        "_cpg",
         "_deadline",
         "_is_deadline_stale",
         "_messages",
@@ -127,6 +128,8 @@ class ServiceManager:
             context.services.append(service_class(context))
         instances = context.services
         self._services = {service.id: service for service in instances}
+        self._cpg = context.find(Cpg) if Cpg in services else Cpg(context)
+        """It sees every run first. Without groups, it passes each message on."""
         self._sync = Sync(context)
         self._messages = {extension.HELLO: self._sync.hello}
         self._reports: dict[type, Callable[[Any], None]] = {
@@ -144,19 +147,23 @@ class ServiceManager:
         self._timed += [time for time in instances if type(time).deadline is not Service.deadline]
         self._deadline: Nanos | None = None
         self._is_deadline_stale = True
-        """Set by every input that reaches a handler, since only handlers start or stop timers."""
+        """Set by every input but a group's messages, which neither start nor stop timers."""
         self._connections: dict[ClientId, Connection] = {}
 
     # -- state machine interface -------------------------------------------------------------------
 
-    def receive(self, event: Delivered | ConfigurationChanged, now: Nanos) -> None:
-        """Process a message or configuration change from the ring."""
+    def receive(self, messages: list[Delivered], now: Nanos) -> None:
+        """Process a run of messages from the ring."""
+        self._context.now = now
+        self._cpg.deliver(messages, self._dispatch)
+
+    def install(self, change: ConfigurationChanged, now: Nanos) -> None:
+        """Process a configuration change from the ring."""
+        self._context.now, self._is_deadline_stale = now, True
+        self._sync.change(change)
+
+    def _dispatch(self, event: Delivered) -> None:
         context = self._context
-        context.now, self._is_deadline_stale = now, True
-        if isinstance(event, ConfigurationChanged):
-            self._sync.change(event)
-            return
-        # Hot path: dispatch is inlined to avoid function calls.
         try:
             group, payload = event.group, event.payload
             if group == _SERVICES:
@@ -165,25 +172,19 @@ class ServiceManager:
                 handler_id = _EXTENSION_ID + payload[0] if payload else 0
             else:
                 if group == _SYNC:
+                    self._is_deadline_stale = True
                     self._sync.receive(event)
                 return
             handler = self._messages.get(handler_id)
             if handler is not None:
+                if handler_id != extension.BATCH:
+                    self._is_deadline_stale = True
                 handler(event)
             else:
                 header.message_id(payload)
                 context.on_log(LogEvent.SERVICE_MESSAGE_UNKNOWN, event.origin, handler_id)
         except _BAD_INPUT as error:
             context.on_log(LogEvent.SERVICE_MESSAGE_MALFORMED, event.origin, 0, str(error))
-
-    def receive_all(self, messages: list[Delivered], now: Nanos) -> None:
-        """Process consecutive messages from the ring, as `receive` would one by one."""
-        cpg, start = self._services.get(Cpg.id), 0
-        while start < len(messages):
-            count = cpg.deliver_run(messages, start) if type(cpg) is Cpg else 0
-            if not count:
-                self.receive(messages[start], now)
-            start += count or 1
 
     def submit(self, request: Request, now: Nanos) -> SubmitResult:
         """Process a client's connection, request or disconnection, or a report from the daemon.
@@ -225,27 +226,23 @@ class ServiceManager:
         return SubmitResult.ACCEPTED
 
     def relay(
-        self, client: ClientId, message: memoryview, try_fast_send: FastSend, now: Nanos
+        self, client: ClientId, message: memoryview, try_send: TrySend, now: Nanos
     ) -> list[Any] | None:
-        """Try to send a client's message through the fast path, bypassing `submit` and `drain`.
+        """Try to send a client's message at once, bypassing `submit` and `drain`.
 
         Return the resulting effects, including the ring's, or None if the caller must use `submit`.
         """
         connection = self._connections.get(client)
         if connection is None or self._context.effects:
             return None
-        return connection.service.relay(connection, message, try_fast_send, now)
+        return connection.service.relay(connection, message, try_send, now)
 
     def encode_run(self, client: ClientId, messages: Iterable[memoryview]) -> list[bytes]:
-        """Return the ring messages for a libcpg client's leading multicasts, without effects."""
+        """Return the ring messages for a client's leading multicasts, without effects."""
         connection = self._connections.get(client)
-        if not (isinstance(connection, CpgClient) and self.accepting):
+        if connection is None or not self.accepting:
             return []
-        cpg = connection.service
-        assert isinstance(cpg, Cpg)
-        if connection.headers is None or connection.name in cpg.held.names:
-            return []
-        return encode_run(connection.headers, messages)
+        return connection.service.encode_run(connection, messages)
 
     def expire(self, now: Nanos) -> None:
         """Run the timers that are due at `now`."""
@@ -343,7 +340,7 @@ class ServiceManager:
             pid,
             connection.name,
             can_hold_senders=bool(connection.name) and context.all_unisono,
-            is_blocked=context.find(Cpg).held.is_blocked(pid),
+            is_blocked=self._cpg.held.is_blocked(pid),
         )
 
     def open_relay(

@@ -9,7 +9,7 @@ This corresponds to struct corosync_service_engine in Corosync's include/corosyn
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from enum import Enum
 from struct import Struct
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, Protocol, TypeAlias, TypeVar
@@ -94,8 +94,8 @@ Effect: TypeAlias = (
 )
 HandlerFunction: TypeAlias = Callable[[Any, memoryview], Buffer | None]
 """A request handler. It returns the reply, or None if it has none yet, and may raise WireError."""
-FastSend: TypeAlias = Callable[[bytes, Buffer, Nanos], list[Any] | None]
-"""The ring's fast-path send. It returns the effects, starting with the delivery, or None."""
+TrySend: TypeAlias = Callable[[bytes, Buffer, Nanos], list[Any] | None]
+"""`TokenHold.try_send`. It returns the effects, starting with the delivery, or None."""
 S = TypeVar("S", bound="Service")
 
 
@@ -176,15 +176,20 @@ class Service:
     def disconnected(self, connection: Any) -> None:
         """Clean up after a client has disconnected."""
 
+    def encode_run(self, connection: Any, requests: Iterable[memoryview]) -> list[bytes]:
+        """Return the ring messages for the leading requests that do nothing but multicast."""
+        del connection, requests
+        return []
+
     def relay(
-        self, connection: Any, message: memoryview, try_fast_send: FastSend, now: Nanos
+        self, connection: Any, message: memoryview, try_send: TrySend, now: Nanos
     ) -> list[Any] | None:
-        """Try to send a group message through the ring's fast path, and return the effects.
+        """Try to send a group message while the token is held here, and return the effects.
 
         Return None, without side effects, if the request is not a group message or must wait for
         earlier ones.
         """
-        del connection, message, try_fast_send, now
+        del connection, message, try_send, now
         return None
 
     def reject(self, connection: Connection, handler_id: int) -> Buffer:

@@ -38,11 +38,11 @@ from unisono.engine.services.cpg import Cpg
 from unisono.engine.services.groups import Group, GroupChange, LocalMember, MemberState
 from unisono.engine.services.service import (
     Connection,
-    FastSend,
     Handler,
     Role,
     Service,
     ServiceContext,
+    TrySend,
 )
 from unisono.engine.wire import stream_protocol as stream
 from unisono.engine.wire.ipc.cpg import Fragment
@@ -247,7 +247,7 @@ class Stream(Service):
     # -- sending -----------------------------------------------------------------------------------
 
     def relay(
-        self, connection: StreamClient, message: memoryview, try_fast_send: FastSend, now: Nanos
+        self, connection: StreamClient, message: memoryview, try_send: TrySend, now: Nanos
     ) -> list[Any] | None:
         """Order and locally deliver a SEND in one step, if the client has no batch in flight."""
         batch = stream.split_send(message)
@@ -266,7 +266,7 @@ class Stream(Service):
         ):
             return None
         payload = extension.encode_batch(group.name, connection.pid, batch)
-        effects = try_fast_send(GROUP_EXTENSION, payload, now)
+        effects = try_send(GROUP_EXTENSION, payload, now)
         if effects is None:
             return None
         self.delivered += 1

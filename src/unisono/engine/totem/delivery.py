@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Collection
 
 from unisono._base.errors import WireError
-from unisono._base.ids import SEQ_MASK, NodeId, RingId, Seq, seq_add, seq_less
+from unisono._base.ids import SEQ_MASK, NodeId, RingId, seq_add, seq_less
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.ring_interface import ConfigurationChanged, ConfigurationKind, Delivered
 from unisono.engine.totem.sort_queue import SortQueue
@@ -49,16 +49,24 @@ class Delivery:
         Agreed messages wait behind a safe one, because both share one total order. Corosync members
         do not wait for safe messages.
         """
-        messages, packet = store.messages, self._deliver_packet
         seq = store.delivered
-        next_seq = (seq + 1) & SEQ_MASK
-        while (message := messages.get(next_seq)) is not None:
-            if message.guarantee and seq_less(store.safe_point, next_seq):
-                break
-            packet(message)
-            seq = next_seq
-            next_seq = (seq + 1) & SEQ_MASK
-        store.delivered = seq
+        while seq != store.aru:
+            seq = (seq + 1) & SEQ_MASK
+            message = store.messages[seq]
+            if message.guarantee and seq_less(store.safe_point, seq):
+                return
+            store.delivered, origin = seq, message.origin
+            if self.syncing or self.waiting:
+                self.waiting.append(message)
+            elif (
+                message.complete is None
+                and not message.encapsulated
+                and origin not in self.assembler.partial
+                and (one := decode_single(message.datagram))
+            ):
+                self._effects.append(Delivered(origin, one[0], one[1], message.ring, message.seq))
+            else:
+                self._unpack(message)
 
     def deliver_transitional(self, store: SortQueue, trans_members: Collection[NodeId]) -> None:
         """Deliver the remaining messages of the old ring in the transitional configuration.
@@ -67,6 +75,7 @@ class Delivery:
         gap, only messages from `trans_members` are, because the others may causally depend on a
         missing message. This is the last step of the paper's recovery protocol.
         """
+        deliver = self.waiting.append if self.syncing or self.waiting else self._unpack
         gap = False
         seq = store.delivered
         while seq != store.high:
@@ -75,7 +84,7 @@ class Delivery:
             if message is None:
                 gap = True
             elif not gap or message.system_from in trans_members:
-                self._deliver_packet(message)
+                deliver(message)
             else:
                 self._effects.append(Log(LogEvent.MESSAGE_SKIPPED, message.system_from, seq))
         store.delivered = store.high
@@ -95,13 +104,6 @@ class Delivery:
             self.waiting.append(change)
         else:
             self._install(change)
-
-    def _deliver_packet(self, message: Mcast) -> None:
-        """Deliver one packet, or queue it if a sync is in progress."""
-        if self.syncing or self.waiting:
-            self.waiting.append(message)
-        else:
-            self._unpack(message)
 
     # -- interface to the caller -------------------------------------------------------------------
 
@@ -168,17 +170,12 @@ class Delivery:
     def _unpack(self, message: Mcast) -> None:
         if message.encapsulated:
             return  # its payload was delivered with the old ring's messages
-        effects = self._effects
-        origin = message.origin
-        ring, seq = message.ring, Seq(message.seq)
+        effects, origin, ring, seq = self._effects, message.origin, message.ring, message.seq
         if message.complete is not None:
             for group, payload in message.complete:
-                effects.append(Delivered(origin, group, memoryview(payload), ring, seq))
+                effects.append(Delivered(origin, group, payload, ring, seq))
             return
         assembler = self.assembler
-        if origin not in assembler.partial and (single := decode_single(message.datagram)):
-            effects.append(Delivered(origin, single[0], single[1], ring, seq))
-            return
         orphans = assembler.orphans
         try:
             messages = assembler.accept(origin, memoryview(message.datagram)[MCAST_HEADER_BYTES:])

@@ -2,9 +2,9 @@
 
 The member that has the token answers retransmit requests, adds its own, assigns sequence numbers to
 its queued messages and updates the token's aru and flow control fields. Only the next token of the
-current ring may have any of these effects. `Ordering` performs such a visit. `FlowControl` limits
-how much it may send, `Retransmission` handles the rtr list, and `Slices` repairs frames that no
-longer get through whole.
+current ring may have any of these effects. `Ordering` performs such a visit. Every message enters
+its store through `accept` or `sequence`. `FlowControl` limits how much it may send,
+`Retransmission` handles the rtr list, and `Slices` repairs frames that no longer get through whole.
 
 This module decides neither when the token moves on nor when the membership changes; see
 `token_visit` and `ring`. It follows message_handler_orf_token and message_handler_mcast in
@@ -12,13 +12,15 @@ Corosync's exec/totemsrp.c.
 """
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from unisono._base.ids import (
     MS,
     NO_NODE,
     SEQ_BEFORE_FIRST,
+    SEQ_MASK,
+    Buffer,
     Nanos,
     NodeId,
     seq_add,
@@ -181,7 +183,12 @@ class Ordering:
         members observing the window cannot have produced is dropped. Its sender retransmits it, or
         a new ring forms.
         """
-        if not seq_less(self._token_seq_floor(), token.token_seq):
+        # Every member increments token_seq, so one rotation adds the number of members. Less means
+        # a duplicate, or a forged second token that would otherwise circulate indefinitely.
+        floor = self.token_seq
+        if floor != SEQ_BEFORE_FIRST:
+            floor = (floor + len(self.members) - 1) & SEQ_MASK
+        if not seq_less(floor, token.token_seq):
             self._effects.append(Log(LogEvent.TOKEN_DUPLICATE, token.sender, token.token_seq))
             return False
         store = self.store
@@ -197,24 +204,14 @@ class Ordering:
             return False
         return True
 
-    def _token_seq_floor(self) -> int:
-        """Return the value that the next token's token_seq must exceed.
-
-        Every member increments token_seq, so one rotation adds the number of members. A lower value
-        means a duplicate, or a forged second token that would otherwise circulate indefinitely.
-        """
-        if self.token_seq == SEQ_BEFORE_FIRST:
-            return self.token_seq
-        return seq_add(self.token_seq, len(self.members) - 1)
-
     def _is_plausible(self, token: Token, store: SortQueue) -> bool:
         """Return True if members that observe the window can have produced `token`."""
-        missing = seq_distance(store.aru, token.seq) if seq_less(store.aru, token.seq) else 0
+        seq = token.seq
         return (
-            seq_distance(store.released, token.seq) <= 2 * STORED_MESSAGES_MAX
-            and seq_distance(token.aru, token.seq) <= STORED_MESSAGES_MAX  # implies aru <= seq
-            and missing <= STORED_MESSAGES_MAX
-            and not seq_less(token.seq, store.delivered)  # either the token or a message is forged
+            (seq - store.released) & SEQ_MASK <= 2 * STORED_MESSAGES_MAX
+            and (seq - token.aru) & SEQ_MASK <= STORED_MESSAGES_MAX  # implies aru <= seq
+            and ((seq - store.aru) & SEQ_MASK <= STORED_MESSAGES_MAX or seq_less(seq, store.aru))
+            and not seq_less(seq, store.delivered)  # either the token or a message is forged
         )
 
     def visit(
@@ -230,41 +227,51 @@ class Ordering:
             The resulting input for the membership protocol, if any, and the number of messages
             that were retransmitted.
         """
-        recovery, flow = self.recovery, self.flow
-        may_carry = self.may_carry and self.is_taking_turns(token, store)
+        recovery, flow, slices = self.recovery, self.flow, self.retransmission.slices
+        # On most visits every member has every message, and none is waiting to become safe.
+        is_settled = (
+            token.aru == token.seq == store.aru == store.high
+            and store.safe_high == store.released
+            and not (token.aru_addr or token.rtr or slices.unsent or slices.received or recovery)
+        )
+        may_carry = self.may_carry and self._is_taking_turns(token, store)
         self.was_loaded = bool(token.cargo)
         self.sent_bytes = resent = 0
-        self.track_idle(token)
-        if seq_less(token.seq, store.high):
-            store.discard_above(token.seq)  # free the sequence numbers that we are about to assign
+        self._track_idle(token)
         # A member that the token has yet to reach may still lower the aru. The minimum over two
         # consecutive visits has reached every member: it is safe and will not be requested again.
         last, self.last_aru = self.last_aru, token.aru
-        self.had_unsafe = store.has_unsafe(token.seq)
+        self.had_unsafe = not is_settled and store.has_unsafe(token.seq)
         store.safe_point = seq_min(token.aru, last)
         if recovery is None:
             store.release(seq_min(store.safe_point, store.delivered))
-        # Retransmissions go first, because one member's gap delays safe delivery for all. They
-        # share the allowance with new messages.
-        allowed = flow.allowance(token, self.backlog())
-        if token.rtr or self.retransmission.slices.unsent:
-            is_silent = self.seq_unchanged > self._context.settings.seqno_unchanged_const
-            resent = self.retransmission.answer(token, store, allowed, now, is_silent=is_silent)
-        self.retransmission.request(token, store, now)
-        allowed = flow.limit_to_store(token, store, allowed - resent)
-        if recovery is None:
-            messages = self.originate(token, store, allowed, request_acks)
-        else:
-            messages = self._originate_old(token, recovery, allowed)
+        backlog = self.backlog()
+        allowed = flow.allowance(token, backlog)
+        if not is_settled:
+            resent = self._repair(token, store, allowed, now)
+        messages: list[Mcast] = []
+        if backlog:
+            allowed = flow.limit_to_store(token, store, allowed - resent)
+            if recovery is None:
+                messages = self.originate(token, store, allowed, request_acks)
+            else:
+                messages = self._originate_old(token, recovery, allowed)
+            backlog = self.backlog()
         self._effects.append(Log(LogEvent.TOKEN_VISITED, token.seq, len(messages)))
-        flow.count(token, resent + len(messages), self.backlog())
-        self.update_aru(token, store)
+        flow.count(token, resent + len(messages), backlog)
+        if is_settled:
+            token.aru = token.seq
+        else:
+            self.update_aru(token, store)
         if recovery is None:
             self._delivery.deliver(store)  # serve local clients first, since sending is slower
         if messages or token.cargo:
-            self.send(token, messages, may_carry=may_carry)
+            self._send(token, messages, may_carry=may_carry)
         self.token_seq = token.token_seq
-        token.token_seq = seq_add(token.token_seq, 1)
+        token.token_seq = (token.token_seq + 1) & SEQ_MASK
+        if is_settled:
+            self.retransmission.reset(now)
+            return None, 0
         if recovery is None:
             failed = self.retransmission.has_failed(
                 token, last, now, is_alone=len(self.members) == 1
@@ -274,7 +281,22 @@ class Ordering:
             return Input.RECOVERY_STUCK, resent
         return Input.RECOVERED if recovery.on_token(token) else None, resent
 
-    def is_taking_turns(self, token: Token, store: SortQueue) -> bool:
+    def _repair(self, token: Token, store: SortQueue, allowed: int, now: Nanos) -> int:
+        """Answer the token's requests, add our own, and return the number of retransmissions.
+
+        They go before new messages and share their allowance, because one member's gap delays safe
+        delivery for all.
+        """
+        resent = 0
+        if seq_less(token.seq, store.high):
+            store.discard_above(token.seq)  # free the sequence numbers that we are about to assign
+        if token.rtr or self.retransmission.slices.unsent:
+            is_silent = self.seq_unchanged > self._context.settings.seqno_unchanged_const
+            resent = self.retransmission.answer(token, store, allowed, now, is_silent=is_silent)
+        self.retransmission.request(token, store, now)
+        return resent
+
+    def _is_taking_turns(self, token: Token, store: SortQueue) -> bool:
         """Return True if this node and others keep sending, so that the token keeps rotating.
 
         What follows a safe message is typically a replica's reply, for which a multicast is faster.
@@ -285,7 +307,7 @@ class Ordering:
             return True
         return self.sent_bytes > 0 and store.safe_high == store.released
 
-    def send(self, token: Token, new: list[Mcast], *, may_carry: bool) -> None:
+    def _send(self, token: Token, new: list[Mcast], *, may_carry: bool) -> None:
         """Add new messages to the token's cargo, or multicast them along with that cargo.
 
         While members take turns, the token is about to visit them all, and carrying a message saves
@@ -298,7 +320,8 @@ class Ordering:
             if message.system_from != self.successor or message.system_from == self._context.me:
                 messages.append(message)
                 size += len(message.datagram)
-                may_carry = may_carry and message.guarantee != SAFE_WITH_ACKS
+                if message.guarantee == SAFE_WITH_ACKS:
+                    may_carry = False
         fits = size <= self.congestion.small_bytes or (
             self.all_unisono and self.congestion.allows_wide_token(size)
         )
@@ -310,7 +333,7 @@ class Ordering:
             token.cargo = ()
             self._effects.append(SendAll([bytes(message.datagram) for message in messages]))
 
-    def track_idle(self, token: Token) -> None:
+    def _track_idle(self, token: Token) -> None:
         """Count the visits without a new message, and clear stale flow control shares."""
         flow = self.flow
         if self.seq_unchanged >= FLOW_SETTLED_VISITS and (not token.rtr or token.fcc > flow.window):
@@ -337,52 +360,55 @@ class Ordering:
         are asked to acknowledge it.
         """
         messages: list[Mcast] = []
-        queue = self.queue_in_use()
-        ring = store.ring
-        me = self._context.me
-        congestion = self.congestion
+        queue, congestion = self.sync_queue if self.syncing else self.queue, self.congestion
         while (
             queue.bytes_waiting
             and len(messages) < allowed
             and self.sent_bytes < congestion.budget_bytes
             and (packet := queue.next_packet(congestion.frame_bytes)) is not None
         ):
-            token.seq = seq = seq_add(token.seq, 1)
-            self.this_seqno = number = seq_add(self.this_seqno, 1)
-            guarantee = 1 if packet.safe else 0
-            if guarantee and not queue and request_acks(token, store):
-                guarantee = SAFE_WITH_ACKS
-            message = Mcast(me, me, seq, number, ring, guarantee, False, b"", packet.complete)
-            message.datagram = datagram = b"".join((encode_mcast_header(message), *packet.buffers))
-            if store.add(message):
+            guarantee = 0
+            if packet.safe:
+                guarantee = SAFE_WITH_ACKS if not queue and request_acks(token, store) else 1
+            if message := self.sequence(token, store, packet.buffers, packet.complete, guarantee):
                 messages.append(message)
-                self.sent_bytes += len(datagram)
-            self.own_high = seq
-        if messages:
-            self.last_origin = me
-            self.last_seq = token.seq
-            self.seq_unchanged = 0
-            self._context.counters["messages_sent"] += len(messages)
         return messages
 
     def _originate_old(self, token: Token, recovery: Recovery, allowed: int) -> list[Mcast]:
         """Encapsulate up to `allowed` messages of the old ring, and return them."""
         messages: list[Mcast] = []
-        store, pending = recovery.store, recovery.old_messages
-        me = self._context.me
-        budget = self.congestion.budget_bytes
+        pending, budget = recovery.old_messages, self.congestion.budget_bytes
         while pending and len(messages) < allowed and self.sent_bytes < budget:
-            token.seq = seq = seq_add(token.seq, 1)
-            self.this_seqno = number = seq_add(self.this_seqno, 1)
-            message = Mcast(me, me, seq, number, store.ring, 0, True, b"")
-            message.datagram = datagram = encode_mcast_header(message) + pending.popleft()
-            store.add(message)
-            messages.append(message)
-            self.sent_bytes += len(datagram)
-            self.last_origin = me
-            self.own_high = seq
-        self._context.counters["messages_sent"] += len(messages)
+            if message := self.sequence(token, recovery.store, [pending.popleft()], None, 0):
+                messages.append(message)
         return messages
+
+    def sequence(
+        self,
+        token: Token,
+        store: SortQueue,
+        body: Sequence[Buffer],
+        complete: list[tuple[bytes, memoryview]] | None,
+        guarantee: int,
+    ) -> Mcast | None:
+        """Give a packet the token's next sequence number, store it and return it.
+
+        `complete` lists the messages that end in the packet, and is None if `body` is a message of
+        the old ring. The result is None if a forged message has taken the number.
+        """
+        me = self._context.me
+        token.seq = self.own_high = seq = (token.seq + 1) & SEQ_MASK
+        self.this_seqno = number = (self.this_seqno + 1) & SEQ_MASK
+        message = Mcast(me, me, seq, number, store.ring, guarantee, complete is None, b"", complete)
+        message.datagram = datagram = b"".join((encode_mcast_header(message), *body))
+        if not store.add(message):
+            return None
+        self.sent_bytes += len(datagram)
+        self.last_origin = me
+        self._context.counters["messages_sent"] += 1
+        if complete is not None:
+            self.last_seq, self.seq_unchanged = seq, 0
+        return message
 
     def update_aru(self, token: Token, store: SortQueue) -> None:
         """Lower the token's aru to ours, or raise it unless another member has lowered it."""
@@ -396,6 +422,25 @@ class Ordering:
             # The store can be ahead of the token only if a message was forged.
             token.aru = seq_min(store.aru, token.seq)
             token.aru_addr = NO_NODE if token.aru == token.seq else self._context.me
+
+    # -- other members' messages ------------------------------------------------------------------
+
+    def accept(self, messages: Sequence[Mcast], store: SortQueue) -> bool:
+        """Store a run of received messages, and return True if any of them is new."""
+        high, count = store.high, 0
+        for message in messages:
+            if store.add(message):
+                count += 1
+            elif not store.fits(message.seq):
+                if seq_less(store.high, message.seq):
+                    log = Log(LogEvent.MESSAGE_OUT_OF_WINDOW, message.system_from, message.seq)
+                    self._effects.append(log)
+            elif not seq_less(self.last_seq, message.seq):  # or the network has duplicated it
+                self.congestion.on_retransmission(message, store)
+        if store.high != high:
+            self.last_origin = store.messages[store.high].system_from
+        self._context.counters["messages_received"] += count
+        return count > 0
 
     # -- the send queues --------------------------------------------------------------------------
 
@@ -466,11 +511,13 @@ class FlowControl:
 
     def allowance(self, token: Token, backlog: int) -> int:
         """Return how many messages this visit may send, given `backlog` queued packets."""
-        in_flight = token.fcc
+        allowed = self.window - token.fcc
         is_only_sender = token.fcc <= self.my_trc and token.backlog <= self.my_pbl
-        if self._all_unisono and is_only_sender and token.aru == token.seq:
-            in_flight = 0  # a window that was used up during a hold has been received by all
-        allowed = min(self._visit_max, max(0, self.window - in_flight))
+        if is_only_sender and self._all_unisono and token.aru == token.seq:
+            allowed = self.window  # what was used up during a hold has been received by all
+        allowed = min(self._visit_max, allowed) if allowed > 0 else 0
+        if not self.my_pbl:
+            return allowed
         total_backlog = token.backlog + backlog - self.my_pbl
         if total_backlog > 0:
             share = self.window * self.my_pbl // total_backlog
@@ -480,10 +527,8 @@ class FlowControl:
 
     def limit_to_store(self, token: Token, store: SortQueue, allowed: int) -> int:
         """Return `allowed`, or 0 if that many messages could overflow a member's store."""
-        margin = max(0, allowed) + self.window
-        if seq_distance(store.released, token.seq) > STORED_MESSAGES_MAX - margin:
-            return 0
-        return max(0, allowed)
+        stored = (token.seq - store.released) & SEQ_MASK
+        return allowed if 0 < allowed <= STORED_MESSAGES_MAX - self.window - stored else 0
 
     def remaining_during_hold(self, token: Token, sent: int) -> int:
         """Return the window left during a hold, after other members' messages."""
@@ -491,12 +536,14 @@ class FlowControl:
 
     def count(self, token: Token, sent: int, backlog: int) -> None:
         """Replace our shares of the token's fcc and backlog (fcc_token_update in Corosync)."""
-        token.fcc = min(U32, max(0, token.fcc + sent - self.my_trc))
-        token.backlog = min(U32, max(0, token.backlog + backlog - self.my_pbl))
-        if backlog and not self.my_pbl:
-            self._effects.append(Log(LogEvent.FLOW_LIMITED, sent, backlog))
-        self.my_trc = sent
-        self.my_pbl = backlog
+        if sent != self.my_trc:
+            token.fcc = min(U32, max(0, token.fcc + sent - self.my_trc))
+            self.my_trc = sent
+        if backlog != self.my_pbl:
+            token.backlog = min(U32, max(0, token.backlog + backlog - self.my_pbl))
+            if not self.my_pbl:
+                self._effects.append(Log(LogEvent.FLOW_LIMITED, sent, backlog))
+            self.my_pbl = backlog
 
 
 class Retransmission:
@@ -541,8 +588,8 @@ class Retransmission:
 
     def reset(self, now: Nanos) -> None:
         """Record that no message is missing."""
-        self._miss_counts.clear()
-        self._last_requests.clear()
+        if self._miss_counts or self._last_requests:
+            self._miss_counts, self._last_requests = {}, {}
         self._fail_count = 0
         self._fail_since = now
 

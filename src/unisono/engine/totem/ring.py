@@ -172,7 +172,8 @@ class Ring:
 
     def on_token(self, token: Token, now: Nanos) -> None:
         """Handle a regular token, dropping it unless it belongs to the current ring."""
-        if self.state is not State.OPERATIONAL and self.state is not State.RECOVERY:
+        is_installed = self.state is State.OPERATIONAL
+        if not is_installed and self.state is not State.RECOVERY:
             self._log(LogEvent.TOKEN_DISCARDED, token.sender, token.token_seq)
             is_new = token.ring == self.id and seq_less(self._ordering.token_seq, token.token_seq)
             if is_new and self.state is State.GATHER:
@@ -182,18 +183,13 @@ class Ring:
         elif not self._ordering.is_next(token):
             self._visit.on_duplicate_token(token, now)
         elif not self._visit.try_delay(token, now):
-            self.renew(token, now)
+            self._schedule_merge_detect(token, now)
+            self.leases.on_token(self._visit.sender.forwarded_at, now, is_installed=is_installed)
+            if is_installed:
+                self.progress.on_token(token, now)
             outcome = self._visit.on_token(token, now)
             if outcome is not None:
                 self.step(outcome, now)
-
-    def renew(self, token: Token, now: Nanos) -> None:
-        """Renew the leases and deadlines that depend on the token, before its visit."""
-        self._schedule_merge_detect(token, now)
-        is_installed = self.state is State.OPERATIONAL
-        self.leases.on_token(self._visit.sender.forwarded_at, now, is_installed=is_installed)
-        if is_installed:
-            self.progress.on_token(token, now)
 
     def _schedule_merge_detect(self, token: Token, now: Nanos) -> None:
         """Schedule a merge detect if nothing is multicast, since no other ring can notice us."""

@@ -41,19 +41,25 @@ class SortQueue:
 
     def has_unsafe(self, token_seq: int) -> bool:
         """Return True if a safe message is unconfirmed, ignoring forged ones above `token_seq`."""
-        return seq_less(self.safe_point, self.safe_high) and seq_less(self.safe_point, token_seq)
+        return (
+            self.safe_high != self.released
+            and seq_less(self.safe_point, self.safe_high)
+            and seq_less(self.safe_point, token_seq)
+        )
 
     def add(self, message: Mcast) -> bool:
         """Store `message`, or return False if it is a duplicate or outside the window."""
-        messages = self.messages
-        seq = message.seq
-        if seq in messages or not self.fits(seq):
+        seq, messages = message.seq, self.messages
+        if seq in messages or not 0 < (seq - self.released) & SEQ_MASK <= STORED_MESSAGES_MAX:
             return False
         messages[seq] = message
-        if seq_less(self.high, seq):
-            self.high = seq
         if message.guarantee and not message.encapsulated and seq_less(self.safe_high, seq):
             self.safe_high = seq
+        if self.aru == self.high == (seq - 1) & SEQ_MASK:  # there is no gap to look for
+            self.aru = self.high = seq
+            return True
+        if seq_less(self.high, seq):
+            self.high = seq
         aru = self.aru
         next_seq = (aru + 1) & SEQ_MASK
         while next_seq in messages:
@@ -68,11 +74,10 @@ class SortQueue:
         if not seq_less(released, upto):
             return
         pop = self.messages.pop
-        while released != upto:
-            released = (released + 1) & SEQ_MASK
-            pop(released, None)
+        for seq in range(released + 1, released + 1 + ((upto - released) & SEQ_MASK)):
+            pop(seq & SEQ_MASK, None)
         self.released = upto
-        if seq_less(self.safe_high, upto):
+        if self.safe_high == released or seq_less(self.safe_high, upto):
             self.safe_high = upto  # a stale value would appear to be ahead after wrap-around
 
     def discard_above(self, seq: int) -> None:

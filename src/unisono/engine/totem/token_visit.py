@@ -10,18 +10,21 @@ Nothing here changes the membership state: a visit returns an `Input`, and `Ring
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Sequence
 from typing import Final
 
 from unisono._base.errors import WireError
-from unisono._base.ids import MS, Nanos, NodeId, seq_add, seq_distance, seq_less, seq_min
+from unisono._base.ids import MS, Buffer, Nanos, NodeId, seq_add, seq_distance, seq_less, seq_min
 from unisono._base.log_events import Log, LogEvent
-from unisono.engine.ring_interface import SendAll, SendTo, SyncFinished
+from unisono.engine.ring_interface import Delivered, SendAll, SendTo, SyncFinished
 from unisono.engine.totem.context import NEVER, Context, Input, Timer
 from unisono.engine.totem.delivery import Delivery
 from unisono.engine.totem.ordering import Ordering
 from unisono.engine.totem.recovery import Recovery
 from unisono.engine.totem.sort_queue import SortQueue
 from unisono.engine.totem.wire import (
+    LENGTH_BYTES,
+    PREFIX_BYTES,
     SAFE_WITH_ACKS,
     Ack,
     HoldCancel,
@@ -32,6 +35,7 @@ from unisono.engine.totem.wire import (
     decode_mcast,
     encode_ack,
     encode_hold_cancel,
+    encode_single_header,
     encode_token,
 )
 
@@ -140,32 +144,29 @@ class TokenVisit:
             and self.batching.try_delay(token, self._last_visit_at, now)
         )
 
-    def arrive(self, token: Token, now: Nanos) -> None:
-        """Account for the rotation that has just ended."""
-        ordering, sender, acks = self.ordering, self.sender, self.acks
-        self._context.counters["token_visits"] += 1
-        sender.on_token(now - self._last_visit_at)
-        if ordering.sent_bytes:
-            self._rotation_ns = now - sender.forwarded_at
-        self._last_visit_at = now
-        acks.is_requested = acks.is_token_held = False
-        sent_bytes = ordering.sent_bytes
-        ordering.congestion.on_token(token, ordering.own_high, sent_bytes, self._rotation_ns, now)
-
     def on_token(self, token: Token, now: Nanos) -> Input | None:
         """Process the next token, and return the input for the membership protocol, if any."""
         ordering, sender, acks = self.ordering, self.sender, self.acks
         store = ordering.store
         assert store is not None, "token accepted while the ring has no message store"
-        self.arrive(token, now)
         last_seq, arrival_seq, sent_bytes = ordering.last_seq, token.seq, ordering.sent_bytes
-        for message in token.cargo:
-            self._store(message, store)
+        self._context.counters["token_visits"] += 1
+        sender.on_token(now - self._last_visit_at)
+        if sent_bytes:
+            self._rotation_ns = now - sender.forwarded_at
+        self._last_visit_at = now
+        acks.is_requested = acks.is_token_held = False
+        ordering.congestion.on_token(token, ordering.own_high, sent_bytes, self._rotation_ns, now)
+        if token.cargo:
+            if sender.wanted_by or sender.needed_by:
+                sender.on_messages(token.cargo, store)
+            ordering.accept(token.cargo, store)
         is_shared = arrival_seq != last_seq or ordering.was_loaded
         outcome, resent = ordering.visit(token, store, now, acks.try_request)
         acks.prune(store.safe_point)
         self.batching.update(store, sent_bytes + ordering.sent_bytes, last_seq, arrival_seq)
-        sender.restart_timers(now)
+        self._deadlines[Timer.TOKEN] = now + self._context.settings.token_timeout_ns
+        sender.silent_since = now
         if outcome is None or outcome is Input.RECOVERED:  # any other outcome ends the ring
             self.hold.hold_or_forward(token, store, now, resent, is_shared=is_shared)
         return outcome
@@ -201,8 +202,9 @@ class TokenVisit:
         """Send a hold cancel if another member may be holding the token, once per rotation."""
         ordering, sender, context = self.ordering, self.sender, self._context
         store = ordering.store
-        is_here = self.hold.token is not None or self.batching.token is not None
-        if not ordering.is_operational or store is None or is_here or sender.is_requested:
+        if self.hold.token or self.batching.token or sender.is_requested:
+            return
+        if not ordering.is_operational or store is None:
             return
         if ordering.is_optimized:
             due = sender.forwarded_at + self._request_delay_ns()
@@ -247,7 +249,9 @@ class TokenVisit:
         if store is None:
             self._context.counters["messages_unexpected"] += 1
             return
-        if self._store(message, store) and ordering.is_operational:
+        if sender.wanted_by or sender.needed_by:
+            sender.on_messages((message,), store)
+        if ordering.accept((message,), store) and ordering.is_operational:
             if message.guarantee == SAFE_WITH_ACKS and not seq_less(store.aru, message.seq):
                 self.acks.acknowledge(message, store)
             self._delivery.deliver(store)
@@ -275,26 +279,6 @@ class TokenVisit:
                 return
             if message.ring == store.ring:
                 self.on_mcast(message, now)
-
-    def _store(self, message: Mcast, store: SortQueue) -> bool:
-        """Store a received message, or return False if it is a duplicate or outside the window."""
-        ordering, sender = self.ordering, self.sender
-        high = store.high
-        if not store.add(message):
-            if not store.fits(message.seq):
-                if seq_less(high, message.seq):
-                    log = Log(LogEvent.MESSAGE_OUT_OF_WINDOW, message.system_from, message.seq)
-                    self._context.effects.append(log)
-            elif not seq_less(ordering.last_seq, message.seq):  # or the network has duplicated it
-                ordering.congestion.on_retransmission(message, store)
-            return False
-        self._context.counters["messages_received"] += 1
-        if store.high != high:
-            ordering.last_origin = message.system_from
-            if sender.wanted_by or sender.needed_by:
-                sender.wanted_by.discard(message.system_from)
-                sender.needed_by.discard(message.system_from)
-        return True
 
     def on_hold_cancel(self, node: NodeId, now: Nanos) -> None:
         """Handle another member's request for the token."""
@@ -386,6 +370,13 @@ class TokenSender:
         self.is_requested = False
         self._deadlines[Timer.TOKEN_REQUEST] = NEVER
 
+    def on_messages(self, messages: Sequence[Mcast], store: SortQueue) -> None:
+        """Forget the requests of the members that, by these new messages, have had the token."""
+        for message in messages:
+            if seq_less(store.high, message.seq) and store.fits(message.seq):
+                self.wanted_by.discard(message.system_from)
+                self.needed_by.discard(message.system_from)
+
     def forward(self, token: Token, now: Nanos) -> None:
         """Send the regular token to the next member."""
         me = token.sender = self._context.me
@@ -397,10 +388,10 @@ class TokenSender:
             store is not None and store.has_unsafe(token.seq)
         )
         target = token.target = self._ordering.successor  # Corosync's knet needs it
+        self._arm_retransmit(now)
         if target == me:
             self._context.to_self.append(token)
         else:
-            self._arm_retransmit(now)
             self.send(target, encode_token(token))
 
     def successor(self, members: tuple[NodeId, ...]) -> NodeId:
@@ -540,6 +531,7 @@ class TokenHold:
         """
         ordering = self._ordering
         if ordering.is_leaving and ordering.keeps_token_when_leaving and ordering.is_flushed():
+            self._sender.restart_timers(now)
             return
         if is_shared and ordering.all_unisono and not self._acks.is_requested:
             duration = self.idle_rotations = 0
@@ -603,6 +595,51 @@ class TokenHold:
             self.release(now)
         elif not (was_unsafe and is_unsafe):  # an earlier ack may be lost, so keep its deadline
             self.extend(store, now)
+
+    def try_send(self, group: bytes, payload: Buffer, now: Nanos) -> list[object] | None:
+        """Do for one agreed message what `send_queued` would, but without queueing and packing it.
+
+        It must be the only message, fit in a packet and leave the token here. A lone client is
+        waiting for this work, and the queue would add a third to what the message costs the ring.
+
+        Returns:
+            The delivery, the multicast and a log event, or None if nothing has been done.
+        """
+        token, ordering, delivery = self.token, self._ordering, self._delivery
+        store, flow, congestion = ordering.store, ordering.flow, ordering.congestion
+        if token is None or store is None:
+            return None
+        length = PREFIX_BYTES + len(group) + len(payload)
+        if (
+            not token.seq == token.aru == store.delivered == store.high
+            or store.has_unsafe(token.seq)
+            or not ordering.all_unisono
+            or ordering.is_leaving
+            or ordering.queue.bytes_waiting
+            or token.aru_addr
+            or delivery.syncing
+            or delivery.waiting
+            or self._context.effects
+            or self._deadlines[Timer.TOKEN] <= now  # the process may have been paused
+            or length + LENGTH_BYTES > congestion.frame_bytes
+            or ordering.sent_bytes >= congestion.budget_bytes
+            or self.sent + 1 >= flow.window
+            or not flow.limit_to_store(token, store, flow.remaining_during_hold(token, self.sent))
+        ):
+            return None
+        body, data = (encode_single_header(group, length), payload), memoryview(payload)
+        message = ordering.sequence(token, store, body, [(group, data)], 0)
+        assert message is not None, "no stored message is above the token's seq"
+        token.aru = store.delivered = seq = message.seq
+        self.sent += 1
+        self.idle_rotations = 0
+        flow.count(token, flow.my_trc + 1, 0)
+        self.extend(store, now)
+        return [
+            Delivered(message.origin, group, data, store.ring, seq),
+            SendAll([bytes(message.datagram)]),
+            Log(LogEvent.TOKEN_USED, seq, 1),
+        ]
 
     def _duration_ns(self, token: Token, store: SortQueue, resent: int) -> int:
         """Return how long to hold the token after this visit, or 0 to forward it immediately."""
@@ -693,13 +730,13 @@ class Acknowledgements:
             self._acked = {n: seq for n, seq in self._acked.items() if seq_less(safe_point, seq)}
 
     def try_request(self, token: Token, store: SortQueue) -> bool:
-        """Start awaiting acknowledgements for message `token.seq` if that makes it safe sooner."""
+        """Start awaiting acknowledgements for the next message if that makes it safe sooner."""
         ordering = self._ordering
         if (
             ordering.all_unisono
             and 1 < len(ordering.members) <= ACK_MEMBERS_MAX
             and token.backlog <= ordering.flow.my_pbl
-            and seq_add(store.aru, 1) == token.seq  # we have every earlier message
+            and store.aru == token.seq  # we have every earlier message
         ):
             self.is_requested = True
             return True

@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Final
 
+from unisono._base.event import event
 from unisono._base.ids import Buffer, NodeId
 from unisono.engine.limits import MULTICAST_BYTES_MAX, SEND_QUEUE_BYTES_MAX
 from unisono.engine.totem.wire import (
@@ -20,6 +21,7 @@ from unisono.engine.totem.wire import (
     decode_packet,
     encode_packet_header,
     encode_prefix,
+    encode_single_header,
 )
 
 FRAGMENT_NUMBER_MAX: Final = 255
@@ -54,7 +56,8 @@ class SendQueue:
         self._capacity = capacity
         self.part_bytes_max = min(capacity - LENGTH_BYTES, PART_BYTES_MAX)
         """The size of the largest message, including its group prefix, that fits in one packet."""
-        self._messages: deque[_QueuedMessage] = deque()
+        self._messages: deque[tuple[bytes, bytes, Buffer, bool]] = deque()
+        """The group, its prefix, the payload and whether the message is safe."""
         self._offset = 0
         self._fragment = 0
         self._must_resend = False
@@ -76,21 +79,12 @@ class SendQueue:
         charge = payload_bytes + MESSAGE_OVERHEAD_BYTES
         return not self._messages or self.bytes_waiting + charge <= SEND_QUEUE_BYTES_MAX
 
-    def push(self, group: bytes, payload: Buffer, *, safe: bool) -> None:
-        """Queue a message. The payload must not be modified afterwards."""
+    def push(self, group: bytes, payloads: Sequence[Buffer], *, safe: bool) -> None:
+        """Queue a run of messages. The payloads must not be modified afterwards."""
         prefix = self._prefixes.get(group) or self._new_prefix(group)
-        self._messages.append(_QueuedMessage(group, prefix, payload, safe))
-        self.bytes_waiting += len(payload) + MESSAGE_OVERHEAD_BYTES
-
-    def try_push_all(self, group: bytes, payloads: Sequence[Buffer]) -> bool:
-        """Queue agreed messages and return True, or queue none if they do not all fit."""
-        charge = sum(map(len, payloads)) + len(payloads) * MESSAGE_OVERHEAD_BYTES
-        if charge > min(SEND_QUEUE_BYTES_MAX - self.bytes_waiting, MULTICAST_BYTES_MAX):
-            return False
-        prefix = self._prefixes.get(group) or self._new_prefix(group)
-        self._messages += [_QueuedMessage(group, prefix, payload, False) for payload in payloads]
-        self.bytes_waiting += charge
-        return True
+        for payload in payloads:
+            self._messages.append((group, prefix, payload, safe))
+            self.bytes_waiting += len(payload) + MESSAGE_OVERHEAD_BYTES
 
     def _new_prefix(self, group: bytes) -> bytes:
         prefix = self._prefixes[group] = encode_prefix(group)
@@ -118,17 +112,6 @@ class SendQueue:
         other.bytes_waiting = 0
         other.restart_partial()
 
-    def pop_single(self, bytes_max: int) -> tuple[bytes, Buffer] | None:
-        """Remove the only message if it is agreed and fits, and return its group and payload."""
-        if len(self._messages) != 1 or self._offset:
-            return None
-        message = self._messages[0]
-        if message.safe or message.length > min(bytes_max - LENGTH_BYTES, self.part_bytes_max):
-            return None
-        self._messages.clear()
-        self.bytes_waiting = 0
-        return message.group, message.payload
-
     def next_packet(self, bytes_max: int = SEND_QUEUE_BYTES_MAX) -> Packet | None:
         """Build the next packet, of up to `bytes_max`, or return None if the queue is empty.
 
@@ -139,44 +122,54 @@ class SendQueue:
         waiting = self._messages
         if not waiting:
             return None
+        if len(waiting) == 1 and not self._offset:
+            group, prefix, payload, safe = waiting[0]
+            length = len(prefix) + len(payload)
+            if length <= min(bytes_max - LENGTH_BYTES, self.part_bytes_max):
+                waiting.clear()
+                self.bytes_waiting = 0
+                header = encode_single_header(group, length)
+                return Packet([header, payload], safe, [(group, memoryview(payload))])
         space = min(bytes_max, self._capacity)
-        if not self.is_dense and waiting[0].length <= self.part_bytes_max:
-            space = max(space, waiting[0].length + LENGTH_BYTES)
+        if not self.is_dense:
+            _, prefix, payload, _ = waiting[0]
+            if (length := len(prefix) + len(payload)) <= self.part_bytes_max:
+                space = max(space, length + LENGTH_BYTES)
         continuation = self._fragment
         fragmented = 0
         safe = False
         lengths: list[int] = []
-        buffers: list[Buffer] = []
-        complete: list[tuple[bytes, Buffer]] = []
+        buffers: list[Buffer] = [b""]
+        complete: list[tuple[bytes, memoryview]] = []
         while waiting:
-            message = waiting[0]
-            offset = self._offset
-            remaining = message.length - offset
+            group, prefix, payload, is_safe = waiting[0]
+            offset, length = self._offset, len(prefix) + len(payload)
+            remaining = length - offset
             if remaining + LENGTH_BYTES <= space and remaining <= PART_BYTES_MAX:
-                end = message.length
+                part = remaining
                 if not self._must_resend:
                     waiting.popleft()
-                    self.bytes_waiting -= len(message.payload) + MESSAGE_OVERHEAD_BYTES
-                    complete.append((message.group, message.payload))
+                    self.bytes_waiting -= len(payload) + MESSAGE_OVERHEAD_BYTES
+                    complete.append((group, memoryview(payload)))
                 if offset:
                     self.restart_partial()
             elif lengths and self._should_start_packet(remaining, space):
                 break
             else:
-                end = offset + min(space - LENGTH_BYTES, PART_BYTES_MAX)
+                part = min(space - LENGTH_BYTES, PART_BYTES_MAX)
                 fragmented = self._fragment = self._fragment % FRAGMENT_NUMBER_MAX + 1
-                self._offset = end
-            safe = safe or message.safe
-            lengths.append(end - offset)
-            if end - offset == message.length:
-                buffers += message.prefix, message.payload
+                self._offset += part
+            safe = safe or is_safe
+            lengths.append(part)
+            if part == length:
+                buffers += prefix, payload
             else:
-                buffers += message.slice(offset, end)
-            space -= end - offset + LENGTH_BYTES
+                buffers += _slice(prefix, payload, offset, part)
+            space -= part + LENGTH_BYTES
             if fragmented or (continuation and not self.is_dense):
                 break
-        header = encode_packet_header(fragmented, continuation, lengths)
-        return Packet([header, *buffers], safe=safe, complete=complete)
+        buffers[0] = encode_packet_header(fragmented, continuation, lengths)
+        return Packet(buffers, safe, complete)
 
     def _should_start_packet(self, remaining: int, space: int) -> bool:
         """Return True if a message that exceeds the remaining `space` should start a new packet."""
@@ -185,36 +178,21 @@ class SendQueue:
         return remaining + LENGTH_BYTES <= self._capacity or space <= LENGTH_BYTES
 
 
+@event
 class Packet:
     """A packet to send, as buffers to concatenate, with the messages that it completes."""
 
-    __slots__ = ("complete", "buffers", "safe")
-
-    def __init__(
-        self, buffers: list[Buffer], *, safe: bool, complete: list[tuple[bytes, Buffer]]
-    ) -> None:
-        self.buffers = buffers
-        self.safe = safe
-        self.complete = complete
+    buffers: list[Buffer]
+    safe: bool
+    complete: list[tuple[bytes, memoryview]]
 
 
-class _QueuedMessage:
-    __slots__ = ("group", "length", "payload", "prefix", "safe")
-
-    def __init__(self, group: bytes, prefix: bytes, payload: Buffer, safe: bool) -> None:
-        self.group = group
-        self.prefix = prefix
-        self.payload = payload
-        self.length = len(prefix) + len(payload)
-        self.safe = safe
-
-    def slice(self, start: int, end: int) -> list[Buffer]:
-        """Return the buffers that make up bytes `start` to `end` of prefix plus payload."""
-        prefix_length = len(self.prefix)
-        payload = self.payload
-        if start >= prefix_length:
-            return [memoryview(payload)[start - prefix_length : end - prefix_length]]
-        return [self.prefix[start:end], memoryview(payload)[: max(0, end - prefix_length)]]
+def _slice(prefix: bytes, payload: Buffer, start: int, size: int) -> tuple[Buffer, ...]:
+    """Return the buffers that make up `size` bytes from `start` of prefix plus payload."""
+    prefix_length, end = len(prefix), start + size
+    if start >= prefix_length:
+        return (memoryview(payload)[start - prefix_length : end - prefix_length],)
+    return prefix[start:end], memoryview(payload)[: max(0, end - prefix_length)]
 
 
 class Assembler:

@@ -45,6 +45,8 @@ LOADED: Final = 3
 """The encapsulation value of a token that is followed by mcasts, each preceded by its length."""
 _LOADED_TOKEN: Final = bytes((TYPE_TOKEN, LOADED))
 _LEAVE: Final = bytes((TYPE_JOIN, 0, 0, 0, 0, 0))
+_MCAST_START: Final = Struct("<HBB").pack(MAGIC, VERSION, TYPE_MCAST)
+_TOKEN_START: Final = Struct("<HBB").pack(MAGIC, VERSION, TYPE_TOKEN)
 CARGO_LENGTH_LAYOUT: Final = Struct("<H")
 _HEADER_FORMAT: Final = "<HBBBII"
 HEADER_LAYOUT: Final = Struct(_HEADER_FORMAT)
@@ -56,7 +58,8 @@ TOKEN_LAYOUT: Final = Struct(_HEADER_FORMAT + "IIIIIQIIIi")
 assert TOKEN_LAYOUT.size == 57
 RTR_LAYOUT: Final = Struct("<IQI")
 assert RTR_LAYOUT.size == 16
-MCAST_LAYOUT: Final = Struct(_HEADER_FORMAT + "IIIIQII")
+MCAST_LAYOUT: Final = Struct("<4sBII" + "IIIIQII")
+"""The first field is the magic number, the version and the type, which are compared at once."""
 assert MCAST_LAYOUT.size == 45
 MCAST_HEADER_BYTES: Final = MCAST_LAYOUT.size
 JOIN_LAYOUT: Final = Struct(_HEADER_FORMAT + "IIIQ")
@@ -120,7 +123,7 @@ class Mcast:
     guarantee: int
     encapsulated: bool
     datagram: Buffer
-    complete: list[tuple[bytes, Buffer]] | None = None
+    complete: list[tuple[bytes, memoryview]] | None = None
     node_id: int = 0
     target: int = 0
 
@@ -237,6 +240,11 @@ def decode(datagram: Buffer, ring: RingId = NO_RING) -> RingMessage:
     Raises:
         WireError: If the datagram is not a well-formed message of protocol version 3.
     """
+    start = datagram[:4]
+    if start == _MCAST_START:
+        return decode_mcast(datagram, ring)
+    if start == _TOKEN_START:
+        return _decode_token(datagram, ring)
     if len(datagram) < HEADER_LAYOUT.size:
         raise WireError(
             f"datagram too short: {len(datagram)} bytes, expected at least {HEADER_LAYOUT.size}"
@@ -251,10 +259,6 @@ def decode(datagram: Buffer, ring: RingId = NO_RING) -> RingMessage:
         raise WireError(f"unsupported {description}: expected little-endian magic {MAGIC:#06x}")
     if version != VERSION:
         raise WireError(f"unsupported protocol version {version}: expected {VERSION}")
-    if message_type == TYPE_MCAST:
-        return decode_mcast(datagram, ring)
-    if message_type == TYPE_TOKEN:
-        return _decode_token(datagram, ring)
     try:
         decoder = _DECODERS[message_type]
     except KeyError:
@@ -272,26 +276,13 @@ def _check_length(datagram: Buffer, size: int, description: str) -> None:
 def decode_mcast(datagram: Buffer, ring: RingId) -> Mcast:
     """Decode an mcast as `decode` does, and raise `WireError` for any other message."""
     if len(datagram) < MCAST_HEADER_BYTES:
-        raise WireError(
-            f"truncated mcast: {len(datagram)} bytes, expected at least {MCAST_HEADER_BYTES}"
-        )
+        _check_length(datagram, MCAST_HEADER_BYTES, "mcast")
     (
-        magic,
-        version,
-        message_type,
-        encapsulated,
-        origin,
-        target,
-        system_from,
-        seq,
-        this_seqno,
-        rep,
-        ring_seq,
-        node_id,
+        start, encapsulated, origin, target, system_from, seq, this_seqno, rep, ring_seq, node_id,
         guarantee,
-    ) = MCAST_LAYOUT.unpack_from(datagram)
-    if magic != MAGIC or version != VERSION or message_type != TYPE_MCAST:
-        raise WireError(f"expected an mcast, got a header starting with {datagram[:4].hex()}")
+    ) = MCAST_LAYOUT.unpack_from(datagram)  # fmt: skip
+    if start != _MCAST_START:
+        raise WireError(f"expected an mcast, got a header starting with {start.hex()}")
     if encapsulated != PLAIN and encapsulated != ENCAPSULATED:
         raise WireError(
             f"invalid mcast encapsulation {encapsulated}: expected {ENCAPSULATED} or {PLAIN}"
@@ -346,7 +337,7 @@ def _decode_requests(datagram: Buffer, entries: int) -> list[Rtr]:
 def _decode_cargo(datagram: Buffer, offset: int, ring: RingId) -> list[Mcast]:
     cargo = []
     size = len(datagram)
-    while (start := offset + CARGO_LENGTH_LAYOUT.size) <= size:
+    while (start := offset + LENGTH_BYTES) <= size:
         offset = start + CARGO_LENGTH_LAYOUT.unpack_from(datagram, offset)[0]
         message = decode_mcast(datagram[start:offset], ring)
         if message.ring is not ring:
@@ -450,7 +441,6 @@ _DECODERS: Final[dict[int, Callable[[Buffer], RingMessage]]] = {
 
 def encode_token(token: Token) -> bytes:
     """Encode a token as 57 bytes plus 16 per retransmit request, followed by its cargo."""
-    ring = token.ring
     head = TOKEN_LAYOUT.pack(
         MAGIC,
         VERSION,
@@ -462,8 +452,8 @@ def encode_token(token: Token) -> bytes:
         token.token_seq,
         token.aru,
         token.aru_addr,
-        ring.rep,
-        ring.seq,
+        token.ring.rep,
+        token.ring.seq,
         token.backlog,
         token.fcc,
         token.retrans_flg,
@@ -480,9 +470,7 @@ def encode_token(token: Token) -> bytes:
 def encode_mcast_header(message: Mcast) -> bytes:
     """Encode the 45-byte header of an mcast."""
     return MCAST_LAYOUT.pack(
-        MAGIC,
-        VERSION,
-        TYPE_MCAST,
+        _MCAST_START,
         ENCAPSULATED if message.encapsulated else PLAIN,
         message.origin,
         message.target,
@@ -673,36 +661,32 @@ def decode_prefix(message: Buffer) -> tuple[list[bytes], int]:
 
 # -- Datagrams with a single message ---------------------------------------------------------------
 # Most datagrams on a lightly loaded ring hold one complete message for one group. This combined
-# layout has the same bytes as an mcast header, a packet header and a group prefix together.
+# layout has the same bytes as a packet header and a group prefix together.
 
-SINGLE_LAYOUT: Final = Struct("<5sIIIIIIQII8sHHH")
-"""The header, which is followed by the group name and the payload.
+_SINGLE_LAYOUT: Final = Struct("<8sHHH")
+"""The packet's header, the part's length, the group count 1 and the group name's length."""
+_ONE_PART: Final = PACKET_LAYOUT.pack(0, 0, 0, 0, 1)
+_PART_START: Final = MCAST_HEADER_BYTES + PACKET_HEADER_BYTES + LENGTH_BYTES
+_NAME_START: Final = MCAST_HEADER_BYTES + _SINGLE_LAYOUT.size
+PREFIX_BYTES: Final = _PREFIX_ONE.size
+"""The size of the prefix for one group, without the group's name."""
 
-Its fields are `MCAST_START`, origin, target, system_from, seq, this_seqno, the ring ID (two
-fields), node_id, guarantee, `ONE_PART`, the part's length, the group count 1 and the group name's
-length.
-"""
-SINGLE_HEADER_BYTES: Final = SINGLE_LAYOUT.size
-PART_START: Final = MCAST_HEADER_BYTES + PACKET_LAYOUT.size + LENGTH_BYTES
-assert SINGLE_HEADER_BYTES == PART_START + 2 * LENGTH_BYTES
-PREFIX_BYTES: Final = SINGLE_HEADER_BYTES - PART_START
-MCAST_START: Final = Struct("<HBBB").pack(MAGIC, VERSION, TYPE_MCAST, PLAIN)
-ONE_PART: Final = PACKET_LAYOUT.pack(0, 0, 0, 0, 1)
-_SINGLE_BODY_LAYOUT: Final = Struct("<8sHHH")
+
+def encode_single_header(group: bytes, length: int) -> bytes:
+    """Encode all that precedes the payload in such a packet. `length` includes the prefix."""
+    return _SINGLE_LAYOUT.pack(_ONE_PART, length, 1, len(group)) + group
 
 
 def decode_single(datagram: Buffer) -> tuple[bytes, memoryview] | None:
     """Return the group and payload of an mcast, or None unless it has this form and is valid."""
     size = len(datagram)
-    if size < SINGLE_HEADER_BYTES:
+    if size < _NAME_START:
         return None
-    packet, length, groups, name_bytes = _SINGLE_BODY_LAYOUT.unpack_from(
-        datagram, MCAST_HEADER_BYTES
-    )
-    name_end = SINGLE_HEADER_BYTES + name_bytes
-    if packet != ONE_PART or groups != 1 or length != size - PART_START or name_end > size:
+    packet, length, groups, name_bytes = _SINGLE_LAYOUT.unpack_from(datagram, MCAST_HEADER_BYTES)
+    name_end = _NAME_START + name_bytes
+    if packet != _ONE_PART or groups != 1 or length != size - _PART_START or name_end > size:
         return None
-    return bytes(datagram[SINGLE_HEADER_BYTES:name_end]), memoryview(datagram)[name_end:]
+    return bytes(datagram[_NAME_START:name_end]), memoryview(datagram)[name_end:]
 
 
 # -- Leases ----------------------------------------------------------------------------------------

@@ -26,7 +26,7 @@ from unisono.engine.config.changes import (
     compare,
 )
 from unisono.engine.config.settings import RingSettings, Settings, TransportSettings
-from unisono.engine.core import FAST_PATH, FastPath, NodeCore, Services
+from unisono.engine.core import NodeCore, Services
 from unisono.engine.ipc_interface import (
     ClientBehind,
     ClientDisconnected,
@@ -123,8 +123,6 @@ class World:
     """The transport settings with which each daemon started (knet only)."""
     expected_votes: dict[NodeId, int] = field(default_factory=dict)
     """The highest expected votes that each node has stored on disk."""
-    short_way: FastPath | None = None
-    """The ring's fast path, or None to use the core's default."""
     uses_transport_fast_path: Callable[[], bool] = bool
     """Decides whether the next datagram may use the transport's fast path."""
     uses_core_fast_path: Callable[[], bool] = bool
@@ -326,7 +324,6 @@ class SimulatedNode:
             queues=tuple if ipc is None else ipc.queues,
             bounds=BOUNDS if ipc is None else ipc.bounds,
             observed=TRACED_EVENTS,
-            fast_path=self.world.short_way or FAST_PATH,
         )
         self.submit(Start())
 
