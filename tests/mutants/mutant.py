@@ -47,6 +47,7 @@ class Mutant:
         stacks = {
             "unisono._base.crypto": "secure",
             "unisono.engine.core": "services",
+            "unisono.engine.net.health.endpoint": "secure",
             "unisono.engine.net.knet": "knet",
             "unisono.engine.net.links": "secure",
             "unisono.engine.net.ust": "secure",

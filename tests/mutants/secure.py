@@ -4,6 +4,7 @@ from typing import Final
 
 from tests.mutants.mutant import Mutant
 from unisono._base.crypto import ReplayWindow
+from unisono.engine.net.health.endpoint import Endpoint
 from unisono.engine.net.ust.frames import FrameSealer
 from unisono.engine.net.ust.machine import SecureTransport
 from unisono.engine.net.ust.noise import Handshake
@@ -79,7 +80,7 @@ SECURE: Final = (
     Mutant(
         "recipients-are-kept",
         "The cached recipients are never invalidated.",
-        SecureTransport,
+        Endpoint,
         "_invalidate_caches",
         "self._recipients.clear()",
         "pass",
@@ -120,9 +121,9 @@ SECURE: Final = (
         "hint-is-believed",
         "A closed-port hint marks the peer as gone.",
         SecureTransport,
-        "submit",
-        "if self.is_silent(request.node):",
-        "if self._effects.append(PeerGone(request.node)):",
+        "_on_request",
+        "pass",
+        "self._effects.append(PeerGone(request.node))",
     ),
     Mutant(
         "unconfirmed-session-is-used",

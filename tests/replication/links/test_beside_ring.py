@@ -99,7 +99,7 @@ def test_datagram_is_traffic_and_is_not_mistaken_for_the_token(size: int) -> Non
 
     async def main() -> None:
         node: Any = members.cluster._world.nodes[NodeId(1)]
-        links = node.transport._channels[2].links
+        links = node.transport._peers[2].links
         for _ in range(4):
             await asyncio.sleep(0.17)
             token, frames = links.last_unicast, links.frames_sent

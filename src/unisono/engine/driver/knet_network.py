@@ -94,7 +94,7 @@ class KnetNetwork:
 
     def _on_log(self, entry: Log) -> None:
         """Tell a crash from a silent host for the diagnosis, without ever probing libknet."""
-        if entry.event is LogEvent.LINK_DOWN and self._machine.is_silent_unisono(NodeId(entry.a)):
+        if entry.event is LogEvent.LINK_DOWN and self._machine.is_silent(NodeId(entry.a)):
             self.transport.check_port(NodeId(entry.a), entry.b)
 
     def _on_crypto_mismatch(self, _effect: CryptoDiffers) -> None:

@@ -56,7 +56,7 @@ class Network(LinkedNetwork[KnetTransport]):
             and host.links.max_payload([link]) > 1_400
             and node not in machine._health.excluded
             for machine in self.machines.values()
-            for node, host in machine._hosts.items()
+            for node, host in machine._peers.items()
             if node in self.machines
             for link in host.links.numbers
         )

@@ -55,7 +55,7 @@ def test_incomplete_messages_use_bounded_memory() -> None:
     for seq in range(1, 500):
         fragment = Data(NodeId(1), seq, 0, True, 254, 1, bytes(1_400))
         network.inject(2, [encode_packet(fragment)], 1)
-    held = network.machines[2]._hosts[NodeId(1)]._assembly
+    held = network.machines[2]._peers[NodeId(1)]._assembly
     assert len(held) <= 64 and held._bytes <= SECURE_PARTIAL_BYTES_MAX
     network.run(2_000)
     assert not held and held._bytes == 0

@@ -70,6 +70,6 @@ class Network(LinkedNetwork[SecureTransport]):
         return all(
             channel.has_key(machine._keys.current.generation) and channel.links.any_up
             for machine in self.machines.values()
-            for node, channel in machine._channels.items()
+            for node, channel in machine._peers.items()
             if node in self.machines
         )

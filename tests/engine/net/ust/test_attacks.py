@@ -67,7 +67,7 @@ def test_delayed_packets_from_previous_incarnation_are_ignored() -> None:
 
     network.lose = withhold
     machine = network.machines[2]
-    channel = machine._channels[NodeId(1)]
+    channel = machine._peers[NodeId(1)]
     channel.peer.need_key(1)
     channel.collect_effects(None, network.now)
     network.submit(2, Shutdown())

@@ -59,7 +59,7 @@ def test_idle_pair_exchanges_three_packets_per_heartbeat(
     assert all(
         channel.links.any_up
         for machine in network.machines.values()
-        for channel in machine._channels.values()
+        for channel in machine._peers.values()
     )
 
 

@@ -7,16 +7,14 @@ threads_tx.c, threads_rx.c, threads_heartbeat.c and threads_pmtud.c.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import MS, SECOND, Buffer, Nanos, NodeId, earliest
-from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
 from unisono._base.log_events import Log, LogEvent
-from unisono.engine.net.health.monitor import HealthMonitor, PingPeer
-from unisono.engine.net.health.timing import NEVER
+from unisono.engine.net.health.endpoint import Endpoint, Recipients
 from unisono.engine.net.knet.crypto import (
     CryptoDiffers,
     Effect,
@@ -54,29 +52,23 @@ from unisono.engine.net.knet.wire import (
 )
 from unisono.engine.net.links.events import (
     ALL_NODES,
-    CONTROL_BYTES_MAX,
     DIRECT_PREFIX,
     TOPICS,
     Begin,
-    ControlReceived,
     DatagramBatch,
-    FramesReceived,
     PathLimit,
-    Paused,
     Reconfigure,
     RingNotification,
-    SendControl,
     Shutdown,
     Topic,
     Transmit,
-    Unreachable,
 )
 from unisono.engine.net.links.link_config import Compression, LinkConfig
 from unisono.engine.net.links.links import FRAME_UNIT_BYTES
 from unisono.engine.net.links.rejected_packets import Reason, RejectedPackets, classify
 from unisono.engine.net.ust import wire
-from unisono.engine.ring_interface import LeaseReceived, LinkStates, NodeDown, SendAll, SendTo
-from unisono.engine.totem.wire import is_leave, target_of
+from unisono.engine.ring_interface import LinkStates, NodeDown
+from unisono.engine.totem.wire import target_of
 from unisono.engine.wire.announcement import decode_announcement, encode_announcement
 from unisono.engine.wire.compression import compress
 
@@ -102,13 +94,34 @@ _DROP_REASONS: Final = (
 )  # fmt: skip
 
 
-class KnetTransport:
+class CountedRecipients(Recipients[Host]):
+    """Recipients with counts of what was sent to them."""
+
+    __slots__ = ("bytes", "data_max", "packets")
+
+    def __init__(self, hosts: Iterable[Host], seal: Seal) -> None:
+        super().__init__(hosts)
+        self.data_max = data_bytes_max(seal, self.max_payload)
+        self.packets = 0
+        self.bytes = 0
+
+    def flush_statistics(self) -> None:
+        """Add the accumulated send counts to the link statistics."""
+        packets, size = self.packets, self.bytes
+        self.packets = self.bytes = 0
+        if packets:
+            for host, links in self.peers:
+                host.links.frames_sent += max(packets, size // FRAME_UNIT_BYTES + 1)
+                for link in links:
+                    host.statistics[link].record_sent("data", packets, size)
+
+
+class KnetTransport(Endpoint[Host, CountedRecipients, Request, Effect]):
     """One node's endpoint of the knet transport."""
 
     __slots__ = (
-        "_context", "_deadline", "_dropped", "_effects", "_health", "_hosts", "_is_stale",
-        "_is_started", "_limits", "_mode", "_next_reload_at", "_old_crypto_expires_at",
-        "_recipients", "_rejected", "_reload_backoff_ns", "_sealer", "_slots",
+        "_context", "_dropped", "_next_reload_at", "_old_crypto_expires_at", "_rejected",
+        "_reload_backoff_ns", "_sealer", "_slots",
     )  # fmt: skip
 
     def __init__(self, config: LinkConfig, context: KnetContext, now: Nanos) -> None:
@@ -122,15 +135,12 @@ class KnetTransport:
                 f"transport knet requires node IDs in 1..{HOST_MAX}, got "
                 f"{sorted((context.me, *config.links))}"
             )
+        super().__init__(context.me, now, lambda node: self._peers[node].is_unisono)
         self._context = context
         self._slots = KeySlots(context.crypto, context.entropy)
         self._sealer = MessageSealer(context.me, self._slots, config.compression)
-        self._limits: dict[int, int] = {}
-        """The largest UDP payload that each link's interface accepts."""
-        self._hosts = {node: self._make_host(node, config, now) for node in config.links}
-        self._health = HealthMonitor(context.me, now, lambda node: self._hosts[node].is_unisono)
-        self._reconfigure_health(config, now)
-        self._mode = config.link_mode
+        self._peers = {node: self._make_host(node, config, now) for node in config.links}
+        self._adopt(config, now)
         self._rejected = RejectedPackets()
         self._next_reload_at = now
         """The earliest time for the next `CryptoDiffers` effect."""
@@ -138,44 +148,83 @@ class KnetTransport:
         self._old_crypto_expires_at: Nanos | None = None
         """When to discard the previous crypto settings if no `FinishCrypto` arrives."""
         self._dropped = dict.fromkeys(_DROP_REASONS, 0)
-        self._effects: list[Effect] = []
-        self._is_started = False
-        self._deadline: Nanos | None = None
-        self._is_stale = True
-        """Whether `_deadline` must be recomputed."""
-        self._recipients: dict[NodeId, Recipients] = {}
-        """Cached recipients by target, cleared by any event other than a message."""
 
     # -- driver interface --------------------------------------------------------------------------
 
-    def submit(self, request: Request, now: Nanos) -> None:
-        """Process a request. Datagrams that cannot be sent are dropped, as the network might do."""
+    def receive(
+        self, batch: Sequence[Buffer], source: str, node: NodeId | None, link: int, now: Nanos
+    ) -> None:
+        """Process the packets of one read.
+
+        `source` is the sender's address and port, and `node` the node configured for it on this
+        link. Packets that are invalid or have an unknown source are counted and dropped.
+        """
+        if not self._is_started:
+            return
+        host = self._peers.get(node) if node is not None else None
+        if host is None or link not in host.statistics:
+            self._dropped["stranger"] += len(batch)
+            return
+        self._slots.peer_has_switched = False
+        packets = self._slots.open_batch(batch) if isinstance(batch, DatagramBatch) else None
+        if packets is None:
+            packets = self._open_each(batch, source, host.node, link, now)
+        self._dispatch(packets, host, source, link, now)
+
+    def expire(self, now: Nanos) -> None:
+        """Handle all timers that are due."""
+        if self._old_crypto_expires_at is not None and self._old_crypto_expires_at <= now:
+            self._old_crypto_expires_at = None
+            self._slots.finish()
+        super().expire(now)
+
+    # -- early returns -----------------------------------------------------------------------------
+
+    def try_fast_send(
+        self, datagram: bytes, now: Nanos, target: NodeId = ALL_NODES
+    ) -> Transmit | None:
+        """Encrypt one small datagram directly, or return None if the caller must use `submit`."""
+        to = self._recipients.get(target)
+        if to is None or self._effects:
+            return None
+        packet = self._sealer.seal_whole(datagram, to, target == ALL_NODES)
+        if packet is None:
+            return None
+        packets = [packet]
+        if target and datagram[:2] != DIRECT_PREFIX:
+            self._peers[target].links.last_unicast = now, packets
+        return Transmit(to.paths, packets)
+
+    def try_fast_receive(self, packet: bytes, node: NodeId, link: int, now: Nanos) -> bytes | None:
+        """Decrypt one unfragmented packet, or return None if the caller must use `receive`."""
+        host = self._peers.get(node)
+        if host is None or not self._is_started or self._effects or link not in host.statistics:
+            return None
+        if self._slots.has_multiple or node in self._health.excluded:
+            return None
+        try:
+            message = host.try_single_packet(self._slots.seal.open(packet), link, now)
+        except WireError:
+            return None
+        return None if message is None or self._is_misdirected(message) else message
+
+    # -- requests ----------------------------------------------------------------------------------
+
+    def _on_request(self, request: Request, now: Nanos) -> None:
         match request:
-            case SendAll():
-                self._send(request.datagrams, ALL_NODES, now)
-                return
-            case SendTo():
-                self._send([request.datagram], request.target, now)
-                return
-            case SendControl():
-                self._send_control(request.node, request.topic, request.payload, now)
-                return
             case Begin():
                 self._is_started = True
-                for host in self._hosts.values():
+                for host in self._peers.values():
                     self._start_host(host, now)
             case Shutdown():
-                for node in self._hosts:
-                    self._send_control(node, Topic.EXIT, b"", now)
+                for node in self._peers:
+                    self._send_control(node, Topic.EXIT, b"")
                 self._is_started = False
-            case Unreachable():
-                if self.is_silent_unisono(request.node):
-                    self._effects.append(Log(LogEvent.PEER_GONE, request.node))
             case PathLimit():
                 self._limits[request.link] = request.bytes
-                for host in self._hosts.values():
+                for host in self._peers.values():
                     host.links.limit(request.link, request.bytes, now)
-                    self._update_host(host, now)
+                    self._update_peer(host, now)
             case Reconfigure():
                 self._flush_statistics()  # before any links are removed
                 self._reconfigure(request.config, now)
@@ -191,144 +240,45 @@ class KnetTransport:
             case NodeDown():
                 self._on_exit(request.node, now)
             case _ if isinstance(request, RingNotification):
-                for message in self._health.submit(request, now):
-                    self._send_control(message.node, message.topic, message.payload, now)
-            case Paused():
+                self._notify_health(request, now)
+            case _:
                 pass  # the links compensate for pauses themselves
-        self._invalidate_caches()
-
-    def receive(
-        self, batch: Sequence[Buffer], source: str, node: NodeId | None, link: int, now: Nanos
-    ) -> None:
-        """Process the packets of one read.
-
-        `source` is the sender's address and port, and `node` the node configured for it on this
-        link. Packets that are invalid or have an unknown source are counted and dropped.
-        """
-        if not self._is_started:
-            return
-        host = self._hosts.get(node) if node is not None else None
-        if host is None or link not in host.statistics:
-            self._dropped["stranger"] += len(batch)
-            return
-        self._slots.peer_has_switched = False
-        packets = self._slots.open_batch(batch) if isinstance(batch, DatagramBatch) else None
-        if packets is None:
-            packets = self._open_each(batch, source, host.node, link, now)
-        self._dispatch(packets, host, source, link, now)
-
-    def expire(self, now: Nanos) -> None:
-        """Handle all timers that are due."""
-        self._invalidate_caches()
-        if self._old_crypto_expires_at is not None and self._old_crypto_expires_at <= now:
-            self._old_crypto_expires_at = None
-            self._slots.finish()
-        if not self._is_started:
-            return
-        for host in self._hosts.values():
-            due = host.deadline
-            if due is not None and due <= now:
-                host.expire(now)
-                self._update_host(host, now)
-        if self._health.deadline <= now:
-            self._run_health(now)
-
-    def deadline(self) -> Nanos | None:
-        """Return when `expire` must be called next, or None."""
-        if self._is_stale:
-            self._is_stale = False
-            due = earliest(self._health.deadline, *[host.deadline for host in self._hosts.values()])
-            self._deadline = due if self._is_started and due != NEVER else None
-        return self._deadline
-
-    def drain(self) -> list[Effect]:
-        """Remove and return the pending effects, in order."""
-        effects, self._effects = self._effects, []
-        return effects
-
-    # -- fast paths --------------------------------------------------------------------------------
-
-    def try_fast_send(
-        self, datagram: bytes, now: Nanos, target: NodeId = ALL_NODES
-    ) -> Transmit | None:
-        """Encrypt one small datagram directly, or return None if the caller must use `submit`."""
-        to = self._recipients.get(target)
-        if to is None or self._effects or self._mode == "rr" or not to.paths:
-            return None
-        packet = self._sealer.seal_whole(datagram, to, target == ALL_NODES)
-        if packet is None:
-            return None
-        packets = [packet]
-        if target and datagram[:2] != DIRECT_PREFIX:
-            self._hosts[target].links.last_unicast = now, packets
-        return Transmit(to.paths, packets)
-
-    def try_fast_receive(self, packet: bytes, node: NodeId, link: int, now: Nanos) -> bytes | None:
-        """Decrypt one unfragmented packet, or return None if the caller must use `receive`."""
-        host = self._hosts.get(node)
-        if host is None or not self._is_started or self._effects or link not in host.statistics:
-            return None
-        if self._slots.has_multiple or node in self._health.excluded:
-            return None
-        try:
-            message = host.try_single_packet(self._slots.seal.open(packet), link, now)
-        except WireError:
-            return None
-        return None if message is None or self._is_misdirected(message) else message
 
     # -- sending -----------------------------------------------------------------------------------
 
-    def _find_recipients(self, target: NodeId) -> Recipients:
-        """Return the reachable hosts among `target`, with the paths and packet size to use."""
-        known = self._recipients.get(target)
-        if known is not None:
-            if self._mode != "rr":
-                return known
-            known.flush_statistics()  # the link is chosen separately for each message
-        nodes = self._hosts.keys() if target == ALL_NODES else self._hosts.keys() & {target}
-        hosts = [self._hosts[node] for node in nodes if node not in self._health.excluded]
-        chosen = [host for host in hosts if self._is_started and host.begin_sending()]
-        found = self._recipients[target] = Recipients(chosen, self._slots.seal)
-        return found
+    def _choose_recipients(self, peers: list[Host]) -> CountedRecipients:
+        return CountedRecipients(filter(Host.begin_sending, peers), self._slots.seal)
 
-    def _send(self, datagrams: Sequence[bytes], target: NodeId, now: Nanos) -> None:
+    def _send(self, frames: Sequence[bytes], target: NodeId, now: Nanos) -> None:
         recipients = self._find_recipients(target)
-        is_token = target != ALL_NODES and datagrams[0][:2] != DIRECT_PREFIX
+        is_token = target != ALL_NODES and frames[0][:2] != DIRECT_PREFIX
         if not recipients.paths:
-            if is_token and target in self._hosts and target not in self._health.excluded:
-                self._hosts[target].unsent = now, datagrams
+            if is_token and target in self._peers and target not in self._health.excluded:
+                self._peers[target].unsent = now, frames
             return
         self._is_stale |= self._health.on_frames_sent(now)
-        small: list[bytes] = []
-        for datagram in datagrams:
+        sealed = self._seal(frames, recipients, now, to_all=target == ALL_NODES)
+        self._transmit(recipients, sealed, now, is_token=is_token)
+        if self._is_round_robin:  # these recipients are not cached
+            recipients.flush_statistics()
+
+    def _seal(
+        self, frames: Sequence[bytes], to: CountedRecipients, now: Nanos, *, to_all: bool
+    ) -> Iterator[Sequence[bytes]]:
+        for frame in frames:
             if self._sealer.advance_seq():
                 self._announce_seq(now)
-            packets = self._sealer.seal(datagram, recipients, target == ALL_NODES)
-            if is_token:
-                self._hosts[target].links.last_unicast = now, packets
-            if len(packets) == 1:
-                small += packets
-                continue
-            if small:
-                self._effects.append(Transmit(recipients.paths, small))
-                small = []
-            self._effects.append(Transmit(recipients.paths, packets))
-        if small:
-            self._effects.append(Transmit(recipients.paths, small))
+            yield self._sealer.seal(frame, to, to_all)
 
-    def _send_control(self, node: NodeId, topic: Topic, payload: bytes, now: Nanos) -> None:
-        assert len(payload) <= CONTROL_BYTES_MAX
-        host = self._hosts.get(node)
-        if host is None or not self._is_started:
-            return
-        if (packet := host.control.make(self._context.me, topic, payload)) is not None:
-            for link in host.links.for_control():
+    def _send_control_to(self, peer: Host, topic: Topic, payload: bytes) -> None:
+        if (packet := peer.control.make(self._context.me, topic, payload)) is not None:
+            for link in peer.links.for_control():
                 sealed = self._slots.seal.seal(encode_packet(packet._replace(link=link)))
-                self._effects.append(Transmit(((node, link),), [sealed]))
+                self._effects.append(Transmit(((peer.node, link),), [sealed]))
 
     def _announce_seq(self, now: Nanos) -> None:
         """Ping all hosts with our sequence number, so that rarely addressed ones keep up."""
-        for host in self._hosts.values():
+        for host in self._peers.values():
             host.links.ping_all(now)
             self._send_probes(host, is_timed=False)
 
@@ -372,7 +322,7 @@ class KnetTransport:
                 packet = decode_packet(packets[offset])
                 if packet.host != host.node:
                     self._dropped["impostor"] += 1
-                    sender = packet.host if packet.host in self._hosts else host.node
+                    sender = packet.host if packet.host in self._peers else host.node
                     self._log_rejection(Reason.WRONG_ADDRESS, source, sender, link, now)
                 elif isinstance(packet, Data):
                     count, message = host.on_data(packet, packets, offset, link, now)
@@ -393,7 +343,7 @@ class KnetTransport:
             self._old_crypto_expires_at = Nanos(now + OLD_CRYPTO_TIMEOUT_NS)
             has_control = True
         if has_control:
-            self._update_host(host, now)
+            self._update_peer(host, now)
             self._invalidate_caches()
         self._deadline = earliest(self._deadline, host.reassembly_deadline)  # no other has changed
 
@@ -404,24 +354,13 @@ class KnetTransport:
         self._dropped["misdirected"] += 1
         return True
 
-    def _emit_received(self, node: NodeId, messages: list[Buffer]) -> None:
-        """Emit received messages, merging consecutive ones from the same host into one effect."""
-        # A leave passes: if a report had overtaken it, the ring would wait a whole term.
-        if node in self._health.excluded and not (messages := [*filter(is_leave, messages)]):
-            return
-        last = self._effects[-1] if self._effects else None
-        if isinstance(last, FramesReceived) and last.node == node:
-            last.frames += messages
-        else:
-            self._effects.append(FramesReceived(node, messages))
-
     def _on_control_packet(
         self, packet: Ping | MtuProbe | MtuReply | Control, host: Host, source: str, now: Nanos
     ) -> None:
         """Handle any packet other than data."""
         if isinstance(packet, Control):
             if host.control.accept(packet) and packet.topic in TOPICS:
-                self._on_control_message(packet, source, now)
+                self._on_control(packet, source, now)
         elif isinstance(packet, MtuReply) or (isinstance(packet, Ping) and packet.is_answer):
             host.on_answer(packet, now)
         else:
@@ -434,17 +373,13 @@ class KnetTransport:
         if host.control.is_incompatible:
             self._dropped["incompatible"] += 1
             announcement = encode_announcement(self._context.announcement)
-            self._send_control(host.node, Topic.RELEASE, announcement, now)
+            self._send_control(host.node, Topic.RELEASE, announcement)
         else:
             self._send_packet(host, host.on_probe(packet, self._context.me, now))
 
-    def _on_control_message(self, packet: Control, source: str, now: Nanos) -> None:
+    def _on_control(self, packet: Control, source: str, now: Nanos) -> None:
         node, topic, payload = packet.host, TOPICS[packet.topic], packet.payload
-        if topic is Topic.HEALTH:
-            self._health.on_report(node, payload, now)
-        elif topic is Topic.LEASE:
-            self._effects.append(LeaseReceived(node, payload))
-        elif topic is Topic.EXIT:
+        if topic is Topic.EXIT:
             self._on_exit(node, now)
         elif topic is Topic.RELEASE:
             ours, theirs = self._context.announcement, decode_announcement(payload)
@@ -452,7 +387,7 @@ class KnetTransport:
                 source, node, packet.link, ours, theirs, now
             )
         else:
-            self._effects.append(ControlReceived(node, topic, payload))
+            self._on_control_message(node, topic, payload, now)
 
     def _log_rejection(
         self, reason: Reason, source: str, node: NodeId, link: int, now: Nanos
@@ -470,23 +405,22 @@ class KnetTransport:
 
     def _start_host(self, host: Host, now: Nanos) -> None:
         host.links.resume(now)
-        self._update_host(host, now)
+        self._update_peer(host, now)
 
     def _on_exit(self, node: NodeId, now: Nanos) -> None:
-        if (host := self._hosts.get(node)) is not None:
+        if (host := self._peers.get(node)) is not None:
             host.links.on_exit(now)
-            self._update_host(host, now)
+            self._update_peer(host, now)
             self._health.on_exit(node, now)
 
-    def _update_host(self, host: Host, now: Nanos) -> None:
-        """Send the host's queued probes and report its link state changes."""
-        self._send_probes(host)
-        for number, is_up in host.links.take_changes():
+    def _update_peer(self, peer: Host, now: Nanos) -> None:
+        self._send_probes(peer)
+        for number, is_up in peer.links.take_changes():
             event = LogEvent.LINK_UP if is_up else LogEvent.LINK_DOWN
-            self._effects.append(Log(event, host.node, number))
-        self._effects += host.links.take_effects(host.node)
-        if host.unsent is not None and host.links.any_up:
-            self._send_unsent(host, *host.unsent, now)
+            self._effects.append(Log(event, peer.node, number))
+        self._effects += peer.links.take_effects(peer.node)
+        if peer.unsent is not None and peer.links.any_up:
+            self._send_unsent(peer, *peer.unsent, now)
 
     def _send_unsent(
         self, host: Host, submitted: Nanos, datagrams: Sequence[bytes], now: Nanos
@@ -525,47 +459,27 @@ class KnetTransport:
         self._effects.append(Transmit(((host.node, packet.link),), [sealed]))
 
     def _reconfigure(self, config: LinkConfig, now: Nanos) -> None:
-        previous, self._hosts = self._hosts, {}
-        self._mode = config.link_mode
+        previous, self._peers = self._peers, {}
         self._sealer.compression = config.compression
         for node in config.links:
-            host = self._hosts[node] = previous.get(node) or self._make_host(node, config, now)
+            host = self._peers[node] = previous.get(node) or self._make_host(node, config, now)
             if node in previous:
                 host.reconfigure(config, now)
-            for link, payload in self._limits.items():
-                host.links.limit(link, payload, now)
+            self._apply_limits(host.links, now)
             if self._is_started:
                 self._start_host(host, now)
-        self._reconfigure_health(config, now)
-
-    def _reconfigure_health(self, config: LinkConfig, now: Nanos) -> None:
-        links = {node: host.links for node, host in self._hosts.items()}
-        self._health.reconfigure(config, links, now)
-
-    def _run_health(self, now: Nanos) -> None:
-        for effect in self._health.expire(now):
-            match effect:
-                case PingPeer():
-                    host = self._hosts[effect.node]
-                    host.links.ping_all(now)
-                    self._update_host(host, now)
-                case SendControl():
-                    self._send_control(effect.node, effect.topic, effect.payload, now)
-                case _:
-                    self._effects.append(effect)
+        self._adopt(config, now)
 
     def _switch(self, now: Nanos) -> None:
         """Activate the prepared crypto settings and rediscover the MTU for their overhead."""
         if self._slots.switch():
-            for host in self._hosts.values():
+            for host in self._peers.values():
                 host.links.restart_mtu_discovery(now)
-                self._update_host(host, now)
+                self._update_peer(host, now)
 
     def _invalidate_caches(self) -> None:
-        """Invalidate the cached recipients and deadline."""
-        self._is_stale = True
         self._flush_statistics()
-        self._recipients.clear()
+        super()._invalidate_caches()
 
     def _flush_statistics(self) -> None:
         """Add the cached recipients' send counts to the link statistics."""
@@ -581,66 +495,38 @@ class KnetTransport:
             "crypto": "none" if crypto.is_clear else f"{crypto.cipher}/{crypto.hash}",
             "peers": [
                 {"node": host.node, "links": host.links.status(), "frames": dict(host.counters)}
-                for host in self._hosts.values()
+                for host in self._peers.values()
             ],
             **self._health.status(),
             "dropped": {**self._dropped, "bad_report": self._health.malformed},
             "complaints": self._rejected.status(now),
         }
 
-    def is_silent_unisono(self, node: NodeId) -> bool:
+    def is_silent(self, node: NodeId) -> bool:
         """Return True if all links to `node` are down, and it was last known to run Unisono."""
-        host = self._hosts.get(node)
+        host = self._peers.get(node)
         return host is not None and host.control.is_unisono and not host.links.any_up
 
     def link_states(self) -> LinkStates:
         """Return the state of each link."""
         message_bytes = partial(data_bytes_max, self._slots.seal)
-        return {node: host.links.states(message_bytes) for node, host in self._hosts.items()}
+        return {node: host.links.states(message_bytes) for node, host in self._peers.items()}
 
     def link_traffic(self, node: NodeId, link: int) -> dict[str, int]:
         """Return the traffic counters of `stats.knet.nodeID.linkN`."""
         self._flush_statistics()
-        return self._hosts[node].statistics[link].as_dict()
+        return self._peers[node].statistics[link].as_dict()
 
     def handle_statistics(self) -> dict[str, int]:
         """Return the values of `stats.knet.handle`."""
         counts = dict.fromkeys(HANDLE_KEYS, 0) | self._sealer.statistics()
-        for host in self._hosts.values():
+        for host in self._peers.values():
             for key, count in zip(RX_COMPRESSED_KEYS, host.compressed, strict=True):
                 counts[key] += count
             if not self._slots.crypto.is_clear:
                 statistics = host.statistics.values()
                 counts["rx_crypt_packets"] += sum(link.rx_data_packets for link in statistics)
         return counts
-
-
-class Recipients:
-    """A set of hosts that receive the same packets, with counts of what was sent to them."""
-
-    __slots__ = ("_hosts", "bytes", "data_max", "packets", "paths")
-
-    def __init__(self, hosts: Sequence[Host], seal: Seal) -> None:
-        payload = UDP_PAYLOAD_BYTES_MAX
-        self._hosts = []
-        for host in hosts:
-            links = host.links.chosen()
-            payload = min(payload, host.links.max_payload(links))
-            self._hosts.append((host, links))
-        self.paths = tuple([(host.node, link) for host, links in self._hosts for link in links])
-        self.data_max = data_bytes_max(seal, payload)
-        self.packets = 0
-        self.bytes = 0
-
-    def flush_statistics(self) -> None:
-        """Add the accumulated send counts to the link statistics."""
-        packets, size = self.packets, self.bytes
-        self.packets = self.bytes = 0
-        if packets:
-            for host, links in self._hosts:
-                host.links.frames_sent += max(packets, size // FRAME_UNIT_BYTES + 1)
-                for link in links:
-                    host.statistics[link].record_sent("data", packets, size)
 
 
 class MessageSealer:
@@ -669,7 +555,7 @@ class MessageSealer:
         self.seq = self.seq % SEQ_MAX + 1
         return not self.seq % AHEAD_MAX
 
-    def seal_whole(self, message: bytes, to: Recipients, to_all: bool) -> bytes | None:
+    def seal_whole(self, message: bytes, to: CountedRecipients, to_all: bool) -> bytes | None:
         """Encrypt the next message if it fits in one packet and needs no ping, or return None."""
         seq = self.seq % SEQ_MAX + 1
         if len(message) > to.data_max or not seq % AHEAD_MAX or self.compression.model != "none":
@@ -679,7 +565,7 @@ class MessageSealer:
         self._count_sent(to, 1, len(packet), len(message))
         return packet
 
-    def seal(self, message: bytes, to: Recipients, to_all: bool) -> Sequence[bytes]:
+    def seal(self, message: bytes, to: CountedRecipients, to_all: bool) -> Sequence[bytes]:
         """Return the packets for `message`, numbered by the last call to `advance_seq`."""
         number, text = self._compress(message)
         packets = encode_message(self._me, self.seq, number, to_all, text, to.data_max)
@@ -692,7 +578,7 @@ class MessageSealer:
         self._count_sent(to, len(packets), len(run.data), len(text))
         return run
 
-    def _count_sent(self, to: Recipients, packets: int, size: int, data: int) -> None:
+    def _count_sent(self, to: CountedRecipients, packets: int, size: int, data: int) -> None:
         to.packets += packets
         to.bytes += size
         self._sealed += packets
