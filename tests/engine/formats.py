@@ -37,7 +37,7 @@ from unisono.engine.net.health import reports as health
 from unisono.engine.net.knet import wire as knet
 from unisono.engine.net.links.events import Topic
 from unisono.engine.net.ust import wire as ust
-from unisono.engine.services.reload import make_report
+from unisono.engine.services.vetoes import make_report
 from unisono.engine.totem import wire as totem
 from unisono.engine.totem.joins import Refusal, make_refusal, make_relay
 from unisono.engine.totem.leases import TERM_TICKS, TICKS_PER_TIMEOUT

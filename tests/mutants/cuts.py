@@ -3,7 +3,7 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono.engine.net.health.monitor import Gossip
+from unisono.engine.net.health.gossip import Gossip
 from unisono.engine.net.health.selection import _CliqueSearch
 from unisono.engine.totem.leases import Leases
 

@@ -3,7 +3,7 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono.engine.services import reload
+from unisono.engine.services import vetoes
 from unisono.engine.services.postponed import Postponement
 from unisono.engine.services.reload import Reload
 from unisono.engine.services.votes import QuorumState
@@ -97,7 +97,7 @@ POSTPONED: Final = (
     Mutant(
         "refusal-is-postponed",
         "A refused change stays pending.",
-        reload,
+        vetoes,
         "find_obstacles",
         "if is_refused and not",
         "if False and not",

@@ -18,6 +18,7 @@ from unisono.engine.ring_interface import Guarantee, Multicast
 from unisono.testing.simulator.checkers import SelfDelivery
 from unisono.testing.simulator.cluster import Cluster, format_options, format_sides
 from unisono.testing.simulator.linked_cluster import LinkedCluster, LinkedNode
+from unisono.testing.simulator.local_clients import PendingRequest
 from unisono.testing.simulator.network import (
     DatagramKind,
     Fabric,
@@ -26,7 +27,7 @@ from unisono.testing.simulator.network import (
     Network,
     NetworkOptions,
 )
-from unisono.testing.simulator.node import PendingRequest, SimulatedNode, Trap
+from unisono.testing.simulator.node import SimulatedNode, Trap
 from unisono.testing.simulator.secure_cluster import SecureCluster, SecureNode
 
 DATAGRAM_COST_NS: Final = 5_000

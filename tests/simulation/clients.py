@@ -34,8 +34,9 @@ from unisono.engine.wire.stream_protocol import decode_batch, encode_batch
 from unisono.testing.simulator import trace
 from unisono.testing.simulator.checkers import Violation
 from unisono.testing.simulator.cluster import Cluster
+from unisono.testing.simulator.local_clients import PendingRequest, Unread
 from unisono.testing.simulator.messages import key_of
-from unisono.testing.simulator.node import PendingRequest, SimulatedNode, Unread
+from unisono.testing.simulator.node import SimulatedNode
 
 _FIRST_PID: Final = 1_000
 READER_BOUNDS: Final = Bounds(

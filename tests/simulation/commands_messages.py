@@ -12,8 +12,8 @@ from tests.simulation.stub_services import APPLICATION
 from unisono._base.ids import MS, NodeId
 from unisono.engine.ring_interface import Guarantee, Multicast
 from unisono.engine.wire.service.header import GROUP_SERVICES
+from unisono.testing.simulator.local_clients import PendingRequest
 from unisono.testing.simulator.messages import key_of
-from unisono.testing.simulator.node import PendingRequest
 
 BLOCK_MESSAGES_MAX: Final = 100
 """The maximum number of messages that `flood` puts in one client batch."""

@@ -40,8 +40,9 @@ from unisono.engine.services.stream import UNREAD_BYTES_MAX, Relay
 from unisono.engine.wire import stream_protocol
 from unisono.engine.wire.stream_protocol import decode_batch, encode_batch, split_frames
 from unisono.testing.simulator import trace
+from unisono.testing.simulator.local_clients import Bypass, PendingRequest, Unread
 from unisono.testing.simulator.messages import key_of
-from unisono.testing.simulator.node import Bypass, PendingRequest, SimulatedNode, Unread
+from unisono.testing.simulator.node import SimulatedNode
 
 SOCKET_BYTES: Final = 212_992
 """The socket's buffer size, equal to Linux's default net.core.wmem_default."""

@@ -24,9 +24,10 @@ from unisono.engine.net.links.link_config import make_link_config
 from unisono.engine.services import ServiceManager
 from unisono.engine.totem import Reconfigure
 from unisono.testing.simulator.checkers import Checker
+from unisono.testing.simulator.hardware import ConfigurationFile
 from unisono.testing.simulator.linked_cluster import LinkedNode
 from unisono.testing.simulator.network import NetworkOptions
-from unisono.testing.simulator.node import ConfigurationFile, SimulatedNode
+from unisono.testing.simulator.node import SimulatedNode
 from unisono.testing.simulator.secure_cluster import SecureNode, SecureOptions
 
 

@@ -5,7 +5,7 @@ import pytest
 from tests.simulation.run import Request, run_seed
 from unisono._base.ids import SECOND
 from unisono.engine.totem.ring_sequence import STEP, RingSequence
-from unisono.testing.simulator.node import StateDisk
+from unisono.testing.simulator.hardware import StateDisk
 
 SEEDS = range(1, 61)
 pytestmark = pytest.mark.slow

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from unisono._base.errors import WireError
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
-from unisono.engine.net.health.monitor import EMPTY_REPEATS, EXPIRY_TOKENS, Gossip
+from unisono.engine.net.health.gossip import EMPTY_REPEATS, EXPIRY_TOKENS, Gossip
 from unisono.engine.net.health.reports import (
     ENTRIES_MAX,
     Entry,

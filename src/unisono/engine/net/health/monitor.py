@@ -1,7 +1,7 @@
 """The health monitor, which a transport consults about its peers.
 
-`HealthMonitor` turns this node's observations into verdicts, `Gossip` exchanges them with the other
-nodes as reports, and `Journal` explains the resulting exclusions in the log and the status.
+`HealthMonitor` turns this node's observations into verdicts, `gossip` exchanges them with the other
+nodes as reports, and `journal` explains the resulting exclusions in the log and the status.
 
 Events only record what happened. All decisions are made in `expire`, at a limited rate, so that a
 burst of reports costs one evaluation.
@@ -10,27 +10,26 @@ burst of reports costs one evaluation.
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from unisono._base.errors import WireError
 from unisono._base.event import event
 from unisono._base.ids import MS, Nanos, NodeId
-from unisono._base.log_events import Log, LogEvent
+from unisono._base.log_events import Log
 from unisono.engine.limits import extra_nodes
 from unisono.engine.net.health.exclusions import Exclusions
+from unisono.engine.net.health.gossip import Gossip
+from unisono.engine.net.health.journal import Journal
 from unisono.engine.net.health.peer import PeerHealth
 from unisono.engine.net.health.reports import (
     BROKEN,
-    DEGRADED,
     ENTRIES_MAX,
     RESPONSIVE,
     UNRESPONSIVE,
     Entry,
-    Envelope,
     Report,
     Verdict,
     decode_report,
-    encode_report,
 )
 from unisono.engine.net.health.selection import Selection
 from unisono.engine.net.health.timing import NEVER, Timing
@@ -49,25 +48,13 @@ from unisono.engine.ring_interface import (
 )
 
 if TYPE_CHECKING:
-    from unisono.engine.status import PeerHealthStatus, TransportStatus
+    from unisono.engine.status import TransportStatus
 
 OUTLIER_FACTOR: Final = 3
 """How much worse than the median peer a degraded peer must be.
 
 If all peers look bad, the cause is this node or the whole network, and no exclusion would help.
 """
-EMPTY_REPEATS: Final = 3
-"""How often an empty report is repeated. If all are lost, the previous report expires instead."""
-REPORT_BURST: Final = 4
-"""The token bucket's size: a failure takes a suspicion, a verdict, an exclusion and a new ring."""
-RELAYS_MAX: Final = 4
-"""How many nodes forward a report, like SWIM's k helpers, and to how many each of them does."""
-EXPIRY_TOKENS: Final = 5
-"""How many token timeouts a report stays valid. Its author repeats it once in each."""
-PARTITION: Final = "partition"
-"""The cause for a node that some members can reach and others cannot."""
-JOINING: Final = "joining"
-"""The cause for a node that has no known fault, and whose admission is under way."""
 
 
 @event
@@ -524,287 +511,3 @@ def make_entries(
         return entries
     absent_last = sorted(entries.items(), key=lambda item: item[1].verdict is Verdict.ABSENT)
     return dict(absent_last[:ENTRIES_MAX])
-
-
-# -- Distribution of reports -----------------------------------------------------------------------
-
-
-class Gossip:
-    """This node's report, and the latest one of each peer.
-
-    Reports travel to all nodes, including those that the author cannot reach. A report is sent when
-    it changes and is then repeated with back-off. An empty report is repeated only a few times, so
-    a healthy cluster is quiet. In a large cluster, a token bucket limits the rate of reports, and
-    changes that exceed it are sent together.
-    """
-
-    __slots__ = (
-        "_allowed_at", "_incarnation", "_me", "_repeats", "_sequence", "_stored", "own",
-        "repeat_at",
-    )  # fmt: skip
-
-    def __init__(self, me: NodeId, incarnation: int) -> None:
-        self._me = me
-        self._incarnation = incarnation
-        self._sequence = 0
-        self._repeats = 0
-        self._stored: dict[NodeId, _StoredReport] = {}
-        self._allowed_at = -NEVER
-        """When the bucket has room for another report."""
-        self.own = Report()
-        self.repeat_at = NEVER
-        """When `own` must be sent next."""
-
-    # -- our report --------------------------------------------------------------------------------
-
-    def publish(self, report: Report, now: Nanos) -> None:
-        """Replace our report, and schedule it for sending if it has changed."""
-        if report != self.own:
-            self.own = report
-            self.resend(now)
-
-    def resend(self, now: Nanos) -> None:
-        """Schedule our report for sending as if it were new."""
-        self._repeats = 0
-        self.repeat_at = Nanos(max(now, self._allowed_at))
-
-    def greet(self, peer: NodeId, timing: Timing, now: Nanos) -> list[SendControl]:
-        """Get our report to a peer that may lack it, and return any message to send for that.
-
-        A large cluster cannot afford a report to all for each peer that appears.
-        """
-        if not extra_nodes(timing.node_count):
-            self.resend(now)
-            return []
-        self.repeat_at = Nanos(min(self.repeat_at, now + timing.token_ns))
-        self._sequence += 1
-        return _address_report(
-            Envelope(self._me, self._incarnation, self._sequence, self.own), [peer]
-        )
-
-    def send(
-        self, peers: Collection[NodeId], timing: Timing, now: Nanos, *, is_lasting: bool = False
-    ) -> list[SendControl]:
-        """Return the messages that carry our report to `peers`, and schedule the next repeat.
-
-        If `is_lasting` is set, the report is repeated indefinitely even if it is empty.
-        """
-        round_ns = timing.round_ns(len(peers))
-        self._allowed_at = max(self._allowed_at, now - (REPORT_BURST - 1) * round_ns) + round_ns
-        is_lasting = is_lasting or bool(self.own.entries)
-        if is_lasting or self._repeats < EMPTY_REPEATS:
-            delay_ns = max(timing.heartbeat_ns, 2 * round_ns) << self._repeats
-            self.repeat_at = Nanos(now + min(delay_ns, timing.token_ns))
-            self._repeats += delay_ns < timing.token_ns or not is_lasting
-        else:
-            self.repeat_at = NEVER
-        self._sequence += 1
-        return _address_report(
-            Envelope(self._me, self._incarnation, self._sequence, self.own), peers
-        )
-
-    # -- the peers' reports ------------------------------------------------------------------------
-
-    def get(self, node: NodeId) -> Report | None:
-        """Return the latest report of a peer."""
-        stored = self._stored.get(node)
-        return None if stored is None else stored.envelope.report
-
-    def reports(self) -> dict[NodeId, Report]:
-        """Return the latest report of each peer, and our own."""
-        reports = {node: stored.envelope.report for node, stored in self._stored.items()}
-        return reports | {self._me: self.own}
-
-    def accept(self, envelope: Envelope, now: Nanos, *, is_trusted: bool) -> bool:
-        """Store a report, and return False if it is not newer than the stored one.
-
-        Incarnations have no order, so only a trusted copy can introduce a new one: one that came
-        from the author itself, or that of an author which we cannot reach.
-        """
-        if (stored := self._stored.get(envelope.author)) is not None:
-            if envelope.incarnation != stored.envelope.incarnation:
-                if not is_trusted:
-                    return False
-            elif envelope.sequence <= stored.envelope.sequence:
-                return False
-        self._stored[envelope.author] = _StoredReport(envelope, now)
-        return True
-
-    def has_other_incarnation(self, envelope: Envelope) -> bool:
-        """Return True if the stored report of the same author is from another incarnation."""
-        stored = self._stored.get(envelope.author)
-        return stored is not None and stored.envelope.incarnation != envelope.incarnation
-
-    def forget(self, node: NodeId) -> None:
-        """Discard the report of a node that has exited, restarted or been removed."""
-        self._stored.pop(node, None)
-
-    def expires_at(self, timing: Timing) -> Nanos:
-        """Return when the next report expires. Empty ones never do."""
-        times = (s.received_at for s in self._stored.values() if s.envelope.report.entries)
-        return Nanos(min(min(times, default=NEVER) + EXPIRY_TOKENS * timing.token_ns, NEVER))
-
-    def expire(self, timing: Timing, now: Nanos) -> None:
-        """Discard the complaints that their authors have stopped repeating."""
-        oldest = now - EXPIRY_TOKENS * timing.token_ns
-        self._stored = {
-            node: stored
-            for node, stored in self._stored.items()
-            if stored.received_at > oldest or not stored.envelope.report.entries
-        }
-
-    def relay(self, author: NodeId, peers: Collection[NodeId]) -> list[SendControl]:
-        """Return the messages that forward a report to those `peers` that cannot reach `author`."""
-        stored = self._stored.get(author)
-        targets = [
-            peer
-            for peer in peers
-            if self._is_cut_off(peer, author)
-            and not self._is_cut_off(peer, self._me)
-            and self._is_relay(author, peer)
-        ]
-        if len(targets) > RELAYS_MAX:  # take turns, or a widespread fault would cause a storm
-            turn = self._me + (stored.envelope.sequence if stored else 0)
-            targets = [targets[(turn * RELAYS_MAX + i) % len(targets)] for i in range(RELAYS_MAX)]
-        return _address_report(stored.envelope, targets) if stored is not None and targets else []
-
-    def _is_relay(self, author: NodeId, target: NodeId) -> bool:
-        """Return False if enough nodes with lower IDs are in a position to forward the report."""
-        relays = sum(
-            node not in self.own.unreachable
-            and not (self._is_cut_off(node, author) or self._is_cut_off(target, node))
-            for node in self._stored
-            if node < self._me and node != target
-        )
-        return relays < RELAYS_MAX
-
-    def _is_cut_off(self, node: NodeId, other: NodeId) -> bool:
-        stored = self._stored.get(node)
-        return stored is not None and other in stored.envelope.report.unreachable
-
-
-class _StoredReport(NamedTuple):
-    envelope: Envelope
-    received_at: Nanos
-
-
-def _address_report(envelope: Envelope, peers: Collection[NodeId]) -> list[SendControl]:
-    payload = encode_report(envelope)
-    return [SendControl(peer, Topic.HEALTH, payload) for peer in peers]
-
-
-# -- Log entries and status ------------------------------------------------------------------------
-
-
-class Journal:
-    """Logs each exclusion once, except the brief ones that are part of joining."""
-
-    __slots__ = ("_causes", "_joining", "_me", "_peers", "_unlogged_since", "due_at")
-
-    def __init__(self, me: NodeId, peers: Mapping[NodeId, PeerHealth]) -> None:
-        self._me = me
-        self._peers = peers
-        self._causes: dict[NodeId, str] = {}
-        """The logged cause for each excluded node, which may be this one."""
-        self._unlogged_since: dict[NodeId, Nanos] = {}
-        self._joining: set[NodeId] = set()
-        """The excluded nodes whose cause is `JOINING`, whether or not it has been logged."""
-        self.due_at = NEVER
-        """When the next exclusion will have lasted long enough to be logged."""
-
-    def update(
-        self,
-        selection: Selection,
-        exclusions: Exclusions,
-        reports: Mapping[NodeId, Report],
-        timing: Timing,
-        now: Nanos,
-    ) -> list[Log]:
-        """Return the log entries for whatever has changed."""
-        excluded = {self._me} if exclusions.expelled_by else set(exclusions.effective)
-        logs: list[Log] = []
-        for node in sorted(self._causes.keys() - excluded):
-            del self._causes[node]
-            if node == self._me or (node in selection.live and node not in exclusions.effective):
-                logs.append(Log(LogEvent.NODE_READMITTED, node))
-        waiting, self._unlogged_since, self._joining = self._unlogged_since, {}, set()
-        for node in sorted(excluded):
-            is_member = node in exclusions.members and len(exclusions.members) > 1
-            is_running = node == self._me or self._peers[node].state is not Verdict.ABSENT
-            if node not in selection.live and not (is_member and is_running):
-                continue
-            since = waiting.get(node, now)
-            cause = _find_cause(node, selection, reports)
-            if cause == JOINING:
-                self._joining.add(node)
-            is_due = (is_member and cause != JOINING) or now >= since + timing.token_ns
-            if node in self._causes or is_due:
-                logs += self._explain(node, cause, selection, exclusions)
-            else:
-                self._unlogged_since[node] = since
-        oldest = min(self._unlogged_since.values(), default=None)
-        self.due_at = NEVER if oldest is None else Nanos(oldest + timing.token_ns)
-        return logs
-
-    def _explain(
-        self, node: NodeId, cause: str, selection: Selection, exclusions: Exclusions
-    ) -> list[Log]:
-        """Log an exclusion if it is new, or if a more specific cause has emerged."""
-        known = self._causes.get(node)
-        if cause == known or not (known in (None, JOINING) or node in selection.degraded):
-            return []
-        self._causes[node] = cause
-        if node == self._me:
-            return [Log(LogEvent.EXCLUDED_BY_PEER, exclusions.expelled_by or 0, text=cause)]
-        logs = [Log(LogEvent.NODE_EXCLUDED, node, text=cause)]
-        if cause == PARTITION and (others := selection.broken[node] & selection.group):
-            logs.append(Log(LogEvent.PAIR_BROKEN, node, min(others)))
-        return logs
-
-    def status(self, excluded: Collection[NodeId]) -> "TransportStatus":
-        """Return the state of each peer, and the excluded peers that are known to be running."""
-        peers = [peer for _, peer in sorted(self._peers.items())]
-        return {
-            "health": [self._peer_status(peer, peer.node in excluded) for peer in peers],
-            "left_out": [p.node for p in peers if p.node in excluded and p.state not in BROKEN],
-            "excluded_because": self._cause_of(self._me),
-        }
-
-    def _cause_of(self, node: NodeId) -> str:
-        return self._causes.get(node, JOINING if node in self._joining else "")
-
-    def _peer_status(self, peer: PeerHealth, is_excluded: bool) -> "PeerHealthStatus":
-        verdict = peer.state if peer.state in BROKEN else peer.quality.degradation
-        if not verdict and peer.quality.is_losing_packets:
-            verdict = Verdict.LOSSY
-        if peer.state is Verdict.ABSENT:
-            state, verdict = "absent", None
-        elif is_excluded:
-            state = "excluded"
-        else:
-            state = "healthy" if peer.state is Verdict.HEALTHY and not verdict else "suspect"
-        return {
-            "node": peer.node,
-            "state": state,
-            "cause": self._cause_of(peer.node) or (verdict.name.lower() if verdict else ""),
-            "exclusions": peer.exclusions,
-        }
-
-
-def _find_cause(node: NodeId, selection: Selection, reports: Mapping[NodeId, Report]) -> str:
-    if node in selection.degraded:
-        return selection.degraded[node].name.lower()
-    witnesses = [reports[witness] for witness in selection.best - {node} if witness in reports]
-    verdicts = {report.entries[node].verdict for report in witnesses if node in report.entries}
-    narrow = reports[node].nodes(frozenset((Verdict.NARROW,))) if node in reports else set()
-    if Verdict.NARROW in verdicts or narrow & selection.best:
-        return "narrow"
-    if node not in selection.live:
-        return "one_way" if Verdict.ONE_WAY in verdicts else "silent"
-    if node in reports and reports[node].nodes(UNRESPONSIVE) >= selection.best - {node}:
-        return "one_way"  # its reports arrive, but it receives nothing
-    if Verdict.HEALTHY not in verdicts and verdicts & {Verdict.SUSPECT, Verdict.SILENT}:
-        return "silent"
-    if selection.broken[node]:
-        return PARTITION
-    return min(verdicts & DEGRADED).name.lower() if verdicts & DEGRADED else JOINING
