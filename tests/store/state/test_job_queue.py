@@ -273,7 +273,7 @@ def test_index_totals_all_queues_and_lists_first_those_that_need_attention() -> 
     index.update(b"other", None, JobCounts(ready=1, dead=1, due_at=150))
     assert index.totals == (4, 1, 4, 6, 100)
     assert index.select((b"app/",), 2) == [b"app/stuck", b"app/old"]
-    assert index.select((b"app/",), 5) == [b"app/stuck", b"app/old", b"app/idle", b"app/new"]
+    assert index.select((b"app/",), 5) == [b"app/stuck", b"app/old", b"app/new", b"app/idle"]
     index.update(b"app/old", old, None)
     assert (index.count, index.totals) == (4, (3, 1, 4, 6, 150))
 
