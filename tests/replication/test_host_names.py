@@ -1,6 +1,6 @@
 """The translation between the names in the log and those in the node list."""
 
-from unisono.replication.driver import HostNames
+from unisono.replication.host_names import HostNames
 
 
 def test_every_voter_has_one_name_that_leads_back_to_it() -> None:

@@ -1,17 +1,15 @@
 """The asyncio driver that connects a `ReplicaCore` to its group, links, store and timer.
 
-`ReplicaDriver` feeds the core and acts on its output, and `DiskWriter` stores its transactions.
-Notes and surveys share the replicas' group but bypass the log. `HostNames` translates the names of
-the replicas in every text that an operator reads.
+`ReplicaDriver` feeds the core and acts on its output, and `disk_writer` stores its transactions.
+Notes and surveys share the replicas' group but bypass the log.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import re
 from collections import deque
-from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Mapping
+from collections.abc import AsyncGenerator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
@@ -27,15 +25,16 @@ from unisono._base.errors import (
     UsageError,
 )
 from unisono._base.ids import default_host_name
-from unisono._base.limits import MIB
 from unisono._os import forks
 from unisono._os.entropy import random_bytes
 from unisono._os.lease_host import lease_host
 from unisono._os.wall_clock import wall_time
 from unisono.engine.values import Batch, BatchEvent, Gap, Reason, Ring, View
+from unisono.replication.disk_writer import DiskWriter
 from unisono.replication.envelope import SEALED_HELLO, unwrap, wrap
 from unisono.replication.events import Synced, Waiting, Watch
 from unisono.replication.host import Host
+from unisono.replication.host_names import HostNames
 from unisono.replication.interfaces import OrderedGroup, Store
 from unisono.replication.latency import LatencyMeter
 from unisono.replication.limits import READS_MAX
@@ -50,8 +49,9 @@ from unisono.replication.protocol.pair import BOTH_WROTE
 from unisono.replication.protocol.planning import check_level
 from unisono.replication.protocol.replica import Established, Mismatch, ReplicaCore
 from unisono.replication.protocol.settings import BATCH_SECONDS, TICK_SECONDS, ReplicaSettings
-from unisono.replication.protocol.storage import Contents, Metadata, Transaction
+from unisono.replication.protocol.storage import Contents, Metadata
 from unisono.replication.protocol.view_change import MERGEABLE_CLUSTER
+from unisono.replication.survey import SURVEY, Survey
 
 LOG: Final = logging.getLogger("unisono")
 core_factory: Final[ContextVar[Callable[..., ReplicaCore]]] = ContextVar(
@@ -67,12 +67,6 @@ Otherwise each late token on a busy host would cost a view change, and send the 
 """
 NAMES_SECONDS: Final = 30.0
 """How long the renaming of a host may go unnoticed."""
-WRITE_RETRY_SECONDS: Final = 1.0
-SLOW_WRITE_SECONDS: Final = 2.0
-FINAL_CHECKPOINT_BYTES_MAX: Final = 64 * MIB
-"""The largest snapshot that is always rewritten on shutdown."""
-FINAL_CHECKPOINT_SECONDS: Final = 8.0
-"""When shutdown abandons the checkpoint of a larger state. Docker kills a process after 10 s."""
 KEY_MISSING: Final = (
     "the members of this namespace have a key, and this replica has none: give a member the same "
     "--key-file, or let the program be a client of its node's member"
@@ -81,14 +75,7 @@ NOTE: Final = b"\xc0note"
 """The start of a message between the owners of the replicas, which bypasses the log."""
 NOTES_MAX: Final = 1_024
 """The number of those that may wait for the group. The oldest are dropped."""
-SURVEY: Final = b"\xc0survey"
-"""The start of a `Survey` message. A nonce follows, and in a response a report, never empty."""
-_NONCE_BYTES: Final = 8
-_HEAD_BYTES: Final = len(SURVEY) + _NONCE_BYTES
 _EXITS: Final = Reason.LEAVE, Reason.PROCDOWN
-_STORED_NAME: Final = re.compile(r"\bnode\d+\b")
-_FORMER: Final = "former-"
-"""Marks a node that has left the node list, if another has been given its name."""
 
 
 class KeyMissing(ClusterError):
@@ -840,232 +827,3 @@ def _finish(future: asyncio.Future[None], unknown: CommitUnknown | None) -> None
     else:
         future.set_exception(unknown)
         future.exception()
-
-
-class DiskWriter:
-    """Writes through callbacks. Its task wakes only for checkpoints, errors and shutdown."""
-
-    def __init__(
-        self,
-        core: ReplicaCore,
-        store: Store,
-        *,
-        on_stored: Callable[[], object],
-        on_status: Callable[[], object],
-    ) -> None:
-        """Create the writer.
-
-        Args:
-            core: The source of the transactions.
-            store: The store, which must be open before `run` is called.
-            on_stored: Called after the core has learned that a write has completed or failed.
-            on_status: Called when `error` has been set or cleared.
-        """
-        self.error: StorageError | None = None
-        """The error of the last write, while the store is refusing writes."""
-        self.latency = LatencyMeter()
-        self._core = core
-        self._store = store
-        self._on_stored = on_stored
-        self._on_status = on_status
-        self._loop = asyncio.get_running_loop()
-        self._transaction: Transaction | None = None
-        """The transaction that is being written, or is waiting to be retried."""
-        self._failure: BaseException | None = None
-        self._is_running = self._is_closing = False
-        self._wake = asyncio.Event()
-        self._started_at = 0.0
-        self._timer: asyncio.TimerHandle | None = None
-
-    def start(self) -> None:
-        """Begin writing the next transaction, if there is one and none is in flight."""
-        if self._transaction is None and self._is_running:
-            if not self._is_closing:
-                self._write(self._core.take_transaction(may_checkpoint=False))
-            if self._transaction is None:  # `run` encodes a checkpoint in slices
-                self._wake.set()
-
-    def close(self) -> None:
-        """Make `run` write the final transactions and return."""
-        self._is_closing = True
-        self._wake.set()
-
-    async def run(self) -> None:
-        """Allow writes until `close` is called. Raises any error that a retry cannot cure."""
-        self._is_running = True
-        try:
-            while True:
-                self._wake.clear()
-                if self._failure is not None:
-                    self._suspend(self._failure)
-                    if self._is_closing:
-                        return
-                    await asyncio.sleep(WRITE_RETRY_SECONDS)
-                    self._failure = None
-                    self._write(self._transaction)
-                elif self._transaction is None:
-                    if self._is_closing:
-                        break
-                    await run_in_slices(self._core.state.prepare_transaction())
-                    if self._transaction is None:
-                        self._write(self._core.take_transaction())
-                await self._wake.wait()
-        finally:
-            self._is_running = False
-            if self._timer is not None:
-                self._timer.cancel()
-        await self._write_final_transactions()
-
-    def _write(self, transaction: Transaction | None) -> None:
-        if transaction is not None:
-            self._transaction, self._started_at = transaction, self._loop.time()
-            self.latency.started_at = self._started_at
-            if self._timer is None:
-                self._watch_write()
-            self._store.begin_write(transaction, self._on_written)
-
-    def _on_written(self, failure: BaseException | None) -> None:
-        if not self._is_running:
-            return
-        self.latency.stop(self._loop.time())
-        if self._timer is None:
-            seconds = self._loop.time() - self._started_at
-            LOG.warning("Slow disk: writing %s took %.1f s", self._store.location, seconds)
-        if failure is None:
-            self._transaction = None
-            try:
-                if self.error is not None:
-                    self._resume()
-                self._core.on_stored()
-                self._on_stored()
-                if self._core.state.writes.is_dirty or self._is_closing:
-                    self.start()
-            except Exception as error:  # noqa: BLE001  # raised again by `run`
-                self._is_running, failure = False, error
-        if failure is not None:
-            self._failure = failure
-            self._wake.set()
-
-    def _suspend(self, failure: BaseException) -> None:
-        """Withdraw from the cluster if the store has refused a write. Raise any other failure."""
-        if not (isinstance(failure, StorageError) and self._is_running):
-            raise failure
-        is_first, self.error = self.error is None, failure
-        if is_first:
-            LOG.error("Replica suspended until it can write again: %s", failure)
-            self._core.suspend()
-            self._on_stored()
-            self._on_status()
-
-    def _resume(self) -> None:
-        LOG.warning("%s accepts writes again; rejoining the cluster", self._store.location)
-        self.error = None
-        self._on_status()
-
-    def _watch_write(self) -> None:
-        """Set the timer for the current write. Later writes share it until it expires."""
-        started_at = self._started_at
-        self._timer = self._loop.call_at(
-            started_at + SLOW_WRITE_SECONDS, self._on_timer, started_at
-        )
-
-    def _on_timer(self, started_at: float) -> None:
-        self._timer = None
-        if self._transaction is None or self._failure is not None:
-            return
-        if self._started_at > started_at:
-            self._watch_write()
-        else:
-            text = "Slow disk: still writing %s after %.0f s"
-            LOG.warning(text, self._store.location, SLOW_WRITE_SECONDS)
-
-    async def _write_final_transactions(self) -> None:
-        is_optional = self._core.state.writes.measure_state() > FINAL_CHECKPOINT_BYTES_MAX
-        deadline = self._loop.time() + FINAL_CHECKPOINT_SECONDS
-        try:
-            for transaction in self._core.close(FINAL_CHECKPOINT_BYTES_MAX):
-                await self._store.write(transaction)
-                if is_optional and self._loop.time() > deadline:
-                    LOG.info("No time for a final checkpoint; the next start will replay the log")
-                    break
-        except StorageError as error:  # everything that was acknowledged is already on disk
-            LOG.warning("Failed to write the final checkpoint: %s", error)
-
-
-class HostNames:
-    """The names by which operators know the replicas on a daemon's ring.
-
-    The log calls such a replica `node` followed by its node ID, so that renaming a host affects
-    neither its vote nor which replica may take its place. The names in the node list are used on
-    the way to and from people. Without any, nothing is translated.
-    """
-
-    def __init__(self, names: Mapping[int, str]) -> None:
-        self.nodes = {*names}
-        # With two hosts of one name, a command could take the wrong one's vote.
-        is_unique = len({*names.values()}) == len(names)
-        self._shown = {f"node{node}": name for node, name in names.items() if is_unique}
-        self._stored = {name: stored for stored, name in self._shown.items()}
-
-    def show(self, text: str) -> str:
-        """Replace the stored names in a text of the protocol. This is not idempotent."""
-        return _STORED_NAME.sub(self._replace, text)
-
-    def _replace(self, match: re.Match[str]) -> str:
-        name = match[0]
-        return self._shown.get(name) or (_FORMER + name if name in self._stored else name)
-
-    def find_stored(self, name: str) -> str:
-        """Return the stored name that `show` turns into `name`."""
-        return self._stored.get(name) or (name.removeprefix(_FORMER) if self._stored else name)
-
-
-class Survey:
-    """Asks every replica in the group for local facts that do not belong in the log.
-
-    It also responds to the latest request of each replica.
-    """
-
-    def __init__(
-        self, list_members: Callable[[], Collection[ProcessId]], on_output: Callable[[], object]
-    ) -> None:
-        self.report: Callable[[], Awaitable[bytes]] | None = None
-        """Returns this replica's report."""
-        self.output: dict[ProcessId | None, bytes] = {}
-        """The messages to multicast: the response for each replica, and this one's request."""
-        self._list_members, self._on_output = list_members, on_output
-        self._requests: dict[ProcessId, bytes] = {}
-        self._responder: asyncio.Task[None] | None = None
-        self._lock, self._is_complete = asyncio.Lock(), asyncio.Event()
-        self._head = b""
-        self._reports: dict[ProcessId, bytes] = {}
-
-    async def ask(self, seconds: float) -> dict[ProcessId, bytes]:
-        """Return the report of each replica in the group, which is empty if it is late."""
-        async with self._lock:
-            self._head = self.output[None] = SURVEY + random_bytes(_NONCE_BYTES)
-            self._reports = dict.fromkeys(self._list_members(), b"")
-            self._is_complete.clear()
-            self._on_output()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(seconds):
-                    await self._is_complete.wait()
-            return self._reports
-
-    def receive(self, message: bytes, sender: ProcessId) -> None:
-        """Handle a message that starts with `SURVEY`."""
-        head, report = message[:_HEAD_BYTES], message[_HEAD_BYTES:]
-        if not report and self.report is not None:
-            self._requests[sender] = head
-            if self._responder is None or self._responder.done():
-                self._responder = asyncio.create_task(self._respond(self.report))
-        elif head == self._head and sender in self._reports:
-            self._reports[sender] = report
-            if all(self._reports.values()):
-                self._is_complete.set()
-
-    async def _respond(self, create_report: Callable[[], Awaitable[bytes]]) -> None:
-        report = await create_report()
-        self.output |= {sender: head + report for sender, head in self._requests.items()}
-        self._requests.clear()
-        self._on_output()

@@ -11,8 +11,8 @@ import pytest
 
 from tests.replication.storage.model import NAME, Model
 from unisono._base.errors import StorageError
-from unisono.replication import driver
-from unisono.replication.driver import DiskWriter
+from unisono.replication import disk_writer
+from unisono.replication.disk_writer import DiskWriter
 from unisono.replication.storage.log_store import LogStore
 from unisono.replication.store import open_store
 
@@ -60,7 +60,7 @@ async def test_refused_write_suspends_the_replica_and_is_retried(
     harness, full = Harness(tmp_path), StorageError("full")
     write = Mock(side_effect=[full, full, None])
     monkeypatch.setattr(LogStore, "write", write)
-    monkeypatch.setattr(driver, "WRITE_RETRY_SECONDS", 0)
+    monkeypatch.setattr(disk_writer, "WRITE_RETRY_SECONDS", 0)
     async with harness.running():
         errors = [harness.writer.error]
         await harness.polled.acquire()
@@ -82,8 +82,8 @@ async def test_slow_write_is_reported_while_it_lasts_and_afterwards(
 ) -> None:
     warned = threading.Event()
     warning = Mock(side_effect=lambda *_: warned.set())
-    monkeypatch.setattr(driver, "LOG", Mock(warning=warning))
-    monkeypatch.setattr(driver, "SLOW_WRITE_SECONDS", 0)
+    monkeypatch.setattr(disk_writer, "LOG", Mock(warning=warning))
+    monkeypatch.setattr(disk_writer, "SLOW_WRITE_SECONDS", 0)
     monkeypatch.setattr(LogStore, "write", lambda *_: warned.wait())
     async with Harness(tmp_path).running():
         during, afterwards = (call.args[0] for call in warning.call_args_list)
