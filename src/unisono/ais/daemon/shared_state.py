@@ -6,29 +6,30 @@ docs/explanation/ais.md for the design.
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Iterator
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
-from hashlib import sha256
 from math import inf
 from pathlib import Path
 from typing import Final
 
 from unisono._base.conditions import Code, Condition, Message, explain
-from unisono._base.errors import CommitUnknown, CsError, UnisonoError
+from unisono._base.errors import CommitUnknown, CsError
 from unisono._base.holds import FAILURE_DETECTION_SECONDS, default_lease
-from unisono._base.inline_calls import run_inline
 from unisono._base.levels import Levels
 from unisono._base.log_events import Level, Log, LogEvent
 from unisono._base.rate_limit import RateLimit
+from unisono.ais.daemon.admin_socket import serve_admin_socket
 from unisono.ais.daemon.clocks import Clocks, DeadlineTimer
 from unisono.ais.daemon.divergence import DivergenceDetector
 from unisono.ais.daemon.leases import RECALL_SECONDS, Leases
+from unisono.ais.daemon.local_settings import LocalSettings
 from unisono.ais.daemon.reasons import (
     LOST,
     NEW_STATE,
     describe_refusal,
 )
+from unisono.ais.daemon.ring_probe import RingProbe
 from unisono.ais.daemon.sealed_group import AisGroup
 from unisono.ais.daemon.storage import describe_daemons
 from unisono.ais.daemon.supervision import supervise
@@ -70,7 +71,7 @@ from unisono.ais.wire.records import encode
 from unisono.ais.wire.series import decode_run, split_run
 from unisono.ais.wire.versions import LEVELS, NO_LEVEL, UnsupportedLevel, check_level
 from unisono.engine.values import Gap, View
-from unisono.replication.admin import AIS_LOG_NAME, LOG, NO_OBJECTS, LogAdmin, create_admin_server
+from unisono.replication.admin import AIS_LOG_NAME
 from unisono.replication.driver import ReplicaDriver
 from unisono.replication.events import Synced, Waiting
 from unisono.replication.protocol.executor import SnapshotReceiver
@@ -78,8 +79,6 @@ from unisono.replication.protocol.log import LogEntry, Position, ViewRecord
 from unisono.replication.replica import create_driver
 from unisono.replication.store import open_store
 
-CHECKS_PER_TIMEOUT: Final = 4
-"""The number of times that `RingProbe` checks for progress within the stall timeout."""
 _OWN_OUTAGES: Final = Code.NO_QUORUM, Code.RING_LOST, Code.WRITES_STALLED, Code.WRONG_STATE
 """Those of which the replica knows less than this daemon."""
 _NEW_CLUSTER: Final = Code.NEW_CLUSTER_INCOMPLETE, Code.NEW_CLUSTER_MIXED, Code.NEW_CLUSTER_SILENT
@@ -729,91 +728,3 @@ class _Receiver(Snapshot):
 
     def finish(self) -> None:
         self._install(self)
-
-
-class LocalSettings:
-    """The cluster-wide settings in this node's configuration, and when they replace the state's."""
-
-    def __init__(self, settings: Settings, *, is_trusted: bool) -> None:
-        self._settings = settings
-        self.is_trusted = is_trusted
-        """Whether this node may change the cluster's settings."""
-        self.encoded = encode(settings)
-        self.digest = sha256(self.encoded).digest()
-
-    def should_replace(self, state: State) -> bool:
-        """Return True if the local settings should replace the cluster's, and may do so.
-
-        Settings are stored with the state. An operator who edits every file and restarts the
-        daemons expects that to take effect, even without a new `ais.version`.
-        """
-        ours, theirs = self._settings, state.context.settings
-        if ours.version != theirs.version:
-            return self.is_trusted and ours.version > theirs.version
-        return self.is_trusted and ours != theirs and state.daemons.agree_on_settings(self.digest)
-
-    def conflict_with(self, settings: Settings) -> bool:
-        """Return True if `settings` differ from the local ones but have the same version."""
-        return settings.version == self._settings.version and settings != self._settings
-
-
-class RingProbe:
-    """Detects a ring daemon that hangs without closing its connection.
-
-    The other nodes soon exclude such a daemon and release the locks of its node's clients. It
-    reports nothing itself, so the only evidence that it works is a write that commits. The probe
-    therefore requests a write whenever there has been none for a while, and reports one that
-    stalls. Lock holders cannot wait that long, and count down a lease.
-    """
-
-    def __init__(self, request_write: Callable[[], None], on_stall: Callable[[], None]) -> None:
-        self._request_write = request_write
-        self._on_stall = on_stall
-        self._pending_checks: int | None = None
-        """The number of checks that the pending write has outlasted, or None without one."""
-        self._has_written = False
-
-    def begin_write(self) -> None:
-        """Start timing a write."""
-        self._pending_checks = 0
-
-    def end_write(self) -> None:
-        """Record that the write has finished."""
-        self._pending_checks, self._has_written = None, True
-
-    async def run(self, timeout: float) -> None:
-        """Check until cancelled. A hang is reported within about twice `timeout` seconds.
-
-        Counting checks instead of seconds keeps a pause of this process from looking like a stall.
-        """
-        while True:
-            await asyncio.sleep(timeout / CHECKS_PER_TIMEOUT)
-            if self._pending_checks is not None:
-                self._pending_checks += 1
-                if self._pending_checks == CHECKS_PER_TIMEOUT + 1:
-                    self._on_stall()
-            elif not self._has_written:
-                self._pending_checks = 0  # a replica that is out of sync never starts the write
-                self._request_write()
-            self._has_written = False
-
-
-@asynccontextmanager
-async def serve_admin_socket(
-    state_dir: Path | None, driver: ReplicaDriver
-) -> AsyncGenerator[None, None]:
-    """Let `unisono admin` back up the running replica and change its voters."""
-    if state_dir is None or run_inline.get():  # simulations have no real sockets
-        yield
-        return
-    server = create_admin_server(state_dir, LogAdmin(driver, AIS_LOG_NAME, NO_OBJECTS["ais"]))
-    try:
-        try:
-            await asyncio.to_thread(server.listen)
-            server.start()
-        except UnisonoError as error:
-            LOG.warning("Cannot listen for `unisono admin` in %s: %s", state_dir, error)
-        yield
-    finally:
-        server.stop()
-        await asyncio.to_thread(server.close)

@@ -21,7 +21,7 @@ from unisono._os.linux import control_server
 from unisono._os.linux.control_client import ControlError, NotRunning, read_response, send_request
 from unisono._os.linux.control_server import CONNECTIONS_MAX, OWNER, ControlServer
 from unisono._os.linux.endpoint import shorten_path
-from unisono.ais.daemon.shared_state import serve_admin_socket
+from unisono.ais.daemon.admin_socket import serve_admin_socket
 from unisono.replication.admin import (
     DOWNLOADS_MAX,
     PART_BYTES,
