@@ -373,6 +373,9 @@ class Hypervisor:
     async def release(self, request: str) -> None:
         pass
 
+    def recall(self, machine: Machine) -> None:
+        pass
+
     def mark_running_elsewhere(self, uuid: str) -> None:
         pass
 

@@ -7,7 +7,7 @@ from unittest.mock import patch
 import pytest
 
 from tests.fencing.core import test_evidence
-from tests.fencing.core.machines import VirtualMachine
+from tests.fencing.core.machines import Hypervisor, VirtualMachine
 from tests.fencing.core.simulation import CONFIRMATION_SECONDS
 from tests.fencing.core.test_evidence import ALL, Script
 from tests.mutants.fencing import OWNERSHIP
@@ -278,6 +278,20 @@ def test_host_vouches_for_its_running_vm_after_a_clean_restart_without_the_peer(
         assert await s.ask(OFF) is Outcome.DONE
 
     play(script)
+
+
+@with_and_without_hook
+def test_restarted_daemon_has_its_hypervisor_look_for_its_vms(hooks: Collection[int]) -> None:
+    """A transient one may have been saved meanwhile, and libvirt would not list it."""
+
+    async def script(s: Script) -> None:
+        await move(s, 1)
+        await asyncio.sleep(3)
+        with patch.object(Hypervisor, "recall") as recall:
+            await restart(s, 1)
+        assert s.vm.uuid in {call.args[0].uuid for call in recall.call_args_list}
+
+    play(script, hooks)
 
 
 def test_two_copies_are_fenced_after_a_cold_start_without_the_third_host() -> None:

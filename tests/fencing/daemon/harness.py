@@ -76,6 +76,9 @@ class FakeHypervisor:
     def mark_running_elsewhere(self, uuid: str) -> None:
         self.elsewhere.add(uuid)
 
+    def recall(self, machine: Machine) -> None:
+        pass
+
     async def reset(self, machine: Machine) -> bool:
         return False
 

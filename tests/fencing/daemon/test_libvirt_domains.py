@@ -103,6 +103,28 @@ def test_reason_is_read_from_libvirts_log(
     assert (run.reason, bool(run.attempt)) == (reason, may_have_left)
 
 
+@pytest.mark.parametrize("gap", ["daemon", "connection", ""])
+@pytest.mark.parametrize("reason", ["saved", "destroyed"])
+def test_transient_domain_that_was_saved_unobserved_stays_on(
+    tmp_path: Path, gap: str, reason: str
+) -> None:
+    """Without a gap, the log is that of a domain which was deleted long ago."""
+    history = Host(tmp_path).history
+    if gap == "connection":
+        history.on_event("web", UUID, *ON_RESUMED)
+        history.on_connection_lost()
+        history.on_connected([], {}, has_logs=True)
+    elif gap:
+        history.missed[UUID] = "web"
+    log(START, reason)
+    for _ in range(2):
+        scan, files = history.begin_scan(), Files(tmp_path, {})
+        found = [files.observe(name, uuid, *FORGOTTEN) for uuid, name in scan.names.items()]
+        domains = history.finish_scan(scan, [each._replace(is_listed=False) for each in found])
+        assert [each.is_saved for each in domains] == [True] * bool(gap and reason == "saved")
+        assert not history.missed
+
+
 @pytest.mark.parametrize(
     ("last", "found"),
     [(["migrated"], {UUID: "web"}), ([SEND, "destroyed"], {UUID: "web"}), (["destroyed"], {})],

@@ -28,7 +28,7 @@ from unisono.engine.client.cfg_client import node_addresses
 from unisono.engine.client.cmap_client import read_node_list
 from unisono.engine.client.service import Service, ServiceError
 from unisono.engine.values import Gap, Reason, Ring, View
-from unisono.fencing.core.backend import DISCARD, Outcome
+from unisono.fencing.core.backend import DISCARD, Machine, Outcome
 from unisono.fencing.core.cluster import Cluster, Job, PowerJob, QueryJob, RejectJob
 from unisono.fencing.core.decision import PowerState
 from unisono.fencing.core.inquiry import OUT_OF_DATE
@@ -48,7 +48,7 @@ from unisono.fencing.core.operations import (
     encode_operation,
     exists_at,
 )
-from unisono.fencing.core.records import Records
+from unisono.fencing.core.records import RUNNING, Records
 from unisono.fencing.core.schema import ClusterSettings
 from unisono.fencing.core.versions import FORGETTING_LEVEL, HostVersion, UnsupportedLevel
 from unisono.fencing.daemon.local_backend import LocalBackend
@@ -412,6 +412,10 @@ class HostGroup:
         if own := records.hosts.get(cluster.node):  # the clock may have been set back
             self._version = max(self._version, own.version + VERSION_GAP)
             self.local.was_guarded = own.is_guarded
+            states = RUNNING if own.is_guarded else (*PowerState,)  # or it may have been restarted
+            for identity in records.machines.find_held(cluster.node, states):
+                record = records.machines.records[identity]
+                self.local.backend.recall(Machine(record.name, record.uuid, is_on=False))
         self._table = self._table or records.split_table()
         self._announced, self._has_sent_table, self._has_resigned = None, False, False
 

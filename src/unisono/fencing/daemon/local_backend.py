@@ -170,6 +170,11 @@ class LocalBackend:
         for hypervisor in self._hypervisors:
             hypervisor.mark_running_elsewhere(uuid)
 
+    def recall(self, machine: Machine) -> None:
+        """Tell the hypervisors that a VM may have run here while no daemon was watching."""
+        for hypervisor in self._hypervisors:
+            hypervisor.recall(machine)
+
     async def replace(self, hypervisors: Sequence[Hypervisor]) -> None:
         """Switch to a new set of hypervisors, closing removed ones once they are idle."""
         dropped = [hypervisor for hypervisor in self._hypervisors if hypervisor not in hypervisors]

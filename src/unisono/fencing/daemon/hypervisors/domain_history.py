@@ -78,11 +78,12 @@ class Scan(NamedTuple):
     had_image: Mapping[str, str]
     saved: Mapping[str, str]
     discarded: Mapping[str, str]
+    missed: Mapping[str, str]
 
     @property
     def names(self) -> dict[str, str]:
         """The domains to look at even if libvirt has forgotten them."""
-        return {uuid: event.name for uuid, event in self.events.items()}
+        return {**self.missed, **{uuid: event.name for uuid, event in self.events.items()}}
 
 
 class DomainHistory:
@@ -108,6 +109,11 @@ class DomainHistory:
         """The mark of each migration, until the guest is here again. It outlasts a rotated log."""
         self.ended: dict[str, None] = {}
         """The domains whose run has ended here while connected, oldest first."""
+        self.missed: dict[str, str] = {}
+        """The names of the domains that may have run while no events arrived, until the next scan.
+
+        A transient one that was saved meanwhile is not listed, and would otherwise count as off.
+        """
         self._events: dict[str, _Event] = {}
         """The latest event of each domain, until a scan has found it shut off."""
         self._restored: set[str] = set()
@@ -146,6 +152,7 @@ class DomainHistory:
 
     def on_connection_lost(self) -> None:
         """Forget whatever a missed event could outdate."""
+        self.missed |= {uuid: event.name for uuid, event in self._events.items()}
         for records in (self.ended, self._events, self._restored, self._with_image):
             records.clear()
 
@@ -276,7 +283,7 @@ class DomainHistory:
     def begin_scan(self) -> Scan:
         """Return what `finish_scan` needs to leave the records of later events alone."""
         saved, discarded = dict(self._saved.names), dict(self._discarded.names)
-        return Scan(dict(self._events), dict(self._with_image), saved, discarded)
+        return Scan(dict(self._events), dict(self._with_image), saved, discarded, dict(self.missed))
 
     def finish_scan(self, scan: Scan, found: list[Observation]) -> list[Domain]:
         """Update the records, and return the domains that libvirt lists or that may be on."""
@@ -317,7 +324,8 @@ class DomainHistory:
         if meaning in (Meaning.STARTING, Meaning.UNCLASSIFIED) or found.is_orphaned:
             return
         is_saved = not found.is_active and not found.has_image and self._is_saved(found)
-        if is_saved and found.is_listed:
+        was_missed = uuid in scan.missed and self.missed.pop(uuid, None) is not None
+        if is_saved and (found.is_listed or was_missed):
             self._saved.add(uuid, found.name)
         elif found.is_listed:
             for records, before in (self._saved, scan.saved), (self._discarded, scan.discarded):

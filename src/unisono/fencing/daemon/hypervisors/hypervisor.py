@@ -60,6 +60,9 @@ class Hypervisor(Protocol):
     def mark_running_elsewhere(self, uuid: str) -> None:
         """Note that another host runs the VM, so a file to which it was saved here is obsolete."""
 
+    def recall(self, machine: Machine) -> None:
+        """Note that the VM may have run here unobserved, so the next inventory must look for it."""
+
     async def start(self, machine: Machine, stopped: Stopped | None = None) -> None:
         """Power a VM on; raise HypervisorError on failure."""
 
@@ -104,6 +107,9 @@ class NullHypervisor:
 
     def mark_running_elsewhere(self, uuid: str) -> None:
         """Do nothing, because this driver keeps no record of saved VMs."""
+
+    def recall(self, machine: Machine) -> None:
+        """Do nothing, because simulated VMs are always listed."""
 
     async def start(self, machine: Machine, stopped: Stopped | None = None) -> None:
         """Mark the VM as on."""

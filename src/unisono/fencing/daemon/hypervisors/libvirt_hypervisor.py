@@ -118,6 +118,10 @@ class LibvirtHypervisor:
         if self._history.supersede_image(uuid):
             self._changed()
 
+    def recall(self, machine: Machine) -> None:
+        """Read the domain's log in the next scan, even if libvirt has forgotten the domain."""
+        self._history.missed[machine.uuid] = machine.name
+
     async def start(self, machine: Machine, stopped: Stopped | None = None) -> None:
         """Start the domain, preferably from the XML saved by `stop`."""
         xml = stopped.description if stopped else None

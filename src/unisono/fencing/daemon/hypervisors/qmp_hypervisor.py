@@ -218,6 +218,9 @@ class QmpHypervisor:
         has_left = all(each.descriptor in self._handed_over for each in known)
         return Ending.MIGRATED if has_left else Ending.HERE
 
+    def recall(self, machine: Machine) -> None:
+        """Do nothing, because a process that has exited leaves no trace."""
+
     def mark_running_elsewhere(self, uuid: str) -> None:
         """Do nothing, because this driver keeps no record of saved VMs."""
 
