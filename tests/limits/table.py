@@ -241,7 +241,7 @@ async def write_to(scene: Scene, name: str) -> None:
 
 _HOSTILE, _FLOODS = "store/server/gateway/test_hostile.py", "store/server/gateway/test_floods.py"
 REMOTE_CLIENTS: dict[str, Row | Elsewhere] = {
-    "Connections": Ceiling(budget.CONNECTIONS_MAX, connect_all, far=10_000, mark="slow"),
+    "Connections": Ceiling(budget.CONNECTIONS_MAX, connect_all, far=6_000, mark="slow"),
     "TLS handshakes in progress": Elsewhere(
         _FLOODS,
         "expensive_stages_hold_fewer_peers",

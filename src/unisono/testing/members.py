@@ -169,7 +169,9 @@ class ClientNetwork:
         self._is_linked = is_linked
         self._random = random
         self._listeners: dict[Hashable, tuple[ProcessState | None, Gateway, Context]] = {}
-        self._ends: list[_End] = []
+        self._ends: dict[_End, None] = {}
+        self._closed_ends: list[_End] = []
+        """They are removed later, because one can close during an iteration over all."""
 
     @asynccontextmanager
     async def listen(
@@ -223,7 +225,10 @@ class ClientNetwork:
 
     def _create_end(self, owner: ProcessState | None, peer: ProcessState | None) -> _End:
         end = _End(self._create_direction(), partial(self._is_reachable, peer, owner))
-        self._ends = [*(each for each in self._ends if not each.is_closed), end]
+        end.on_close = self._closed_ends.append
+        while self._closed_ends:
+            del self._ends[self._closed_ends.pop()]
+        self._ends[end] = None
         if owner is not None:
             owner.track(end)
         return end
@@ -235,8 +240,14 @@ class _End(LocalSocket):
     def __init__(self, out: Direction, is_reachable: Callable[[], bool]) -> None:
         super().__init__(out, Credentials(Pid(0), 0, 0))
         self.bytes_left: int | None = None
+        self.on_close: Callable[[_End], object] = id
         self._is_reachable = is_reachable
         self._delayed: deque[bytes | None] = deque()
+
+    def close(self) -> None:
+        if not self.is_closed:
+            self.on_close(self)
+        super().close()
 
     def arrive(self, data: bytes | None) -> None:
         self._delayed.append(data)
