@@ -16,6 +16,7 @@ from tests.upgrade.releases import Release
 
 pytestmark = [pytest.mark.slow, pytest.mark.interop, pytest.mark.timeout(600)]
 CLUSTER: Final = 'cluster { strict = "off"; confirm_command = "/etc/cluster/last-off"; }'
+LAST_OFF: Final = "#!/bin/sh\ncat /run/off-$1; touch /run/read-$1\n"
 
 
 class Site(TwoHypervisors):
@@ -24,7 +25,7 @@ class Site(TwoHypervisors):
         self._daemons: dict[int, int] = {}
         for host in self.hosts:
             host.write("/etc/fence_virt.conf", FENCE_VIRT_CONF + CLUSTER)
-            host.write("/etc/cluster/last-off", "#!/bin/sh\ncat /run/off-$1 || true\n", 0o700)
+            host.write("/etc/cluster/last-off", LAST_OFF, 0o700)
 
     def stop_daemon(self, host: Machine) -> None:
         if pid := self._daemons.pop(host.number, 0):
@@ -44,6 +45,9 @@ class Site(TwoHypervisors):
         self.wait_until(lambda: "OFF" in self.status(name), f"{name} is off")
 
     def fence_host_2(self) -> None:
+        for _ in range(2):  # only a reading that begins after the join can date a fencing
+            shell(self.one, "rm -f /run/read-host2")
+            self.wait_for(self.one, "test -e /run/read-host2")
         self.kill(2)
         shell(self.one, "date +%s.%N >/run/off-host2")
         self.wait_for(self.one, f"grep 'confirms that host2 was fenced' {self.one.log(FENCED)}")
