@@ -154,7 +154,8 @@ node cannot tell whether one was taken.
 
 This is `await items.set("key", "value")`, from a client of a backup.
 
-1. **The client** encodes the command in {store/client/aio/dictionary.py Dict.set}, and
+1. **The client** encodes the command in {store/client/aio/dictionary.py Dict.set}, with the
+   arguments that {store/wire/calls.py DictCalls} declares for `put`.
    {store/client/aio/session.py Session.write} adds the deadline and the tokens of enclosing locks.
    {store/client/remote/core.py ClientCore.submit} queues it, and {store/client/remote/writer.py
    flush} batches and numbers it. It keeps the batch until it is answered.
@@ -176,7 +177,7 @@ This is `await items.set("key", "value")`, from a client of a backup.
 7. **Each member executes it.** {replication/protocol/executor.py Executor.execute} passes it to
    {store/state/catalog.py Catalog.apply}, which accepts it once and checks its fencing tokens.
    {store/state/commands.py ObjectState.run_commands} calls {store/state/dictionary.py
-   DictState.put}.
+   DictState.put}, which is tied to the same declaration.
 8. **The answer returns.** {store/server/member.py Member.apply} acts on the catalog's effects, such
    as waking watches, and keeps the outcome for the gateway. {store/server/gateway/writes.py
    Writes._on_executed} sends it, and {store/client/remote/writer.py on_answer} completes the call.

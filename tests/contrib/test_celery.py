@@ -535,9 +535,9 @@ def test_waiter_needs_one_request(app: Celery, monkeypatch: pytest.MonkeyPatch) 
     methods, read, waiting = [], Session.read, threading.Event()
     wait_for_prefix = Watches.wait
 
-    def record(session: Session, kind: str, name: str, method: str, *rest: Any, **more: Any) -> Any:
-        methods.append(method)
-        return read(session, kind, name, method, *rest, **more)
+    def record(session: Session, call: Any, *rest: Any, **more: Any) -> Any:
+        methods.append(call.name)
+        return read(session, call, *rest, **more)
 
     def announce(*arguments: Any) -> Any:
         waiting.set()

@@ -20,6 +20,7 @@ from unisono.contrib._celery import claims
 from unisono.contrib._common import find_connection
 from unisono.contrib.celery import Backend
 from unisono.store.client.remote.writer import Batch, CommandWriter
+from unisono.store.wire.calls import RELEASE_UNTOUCHED
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("store")]
 
@@ -92,7 +93,7 @@ def test_only_one_of_two_holders_starts(shop: Shop, body: str) -> None:
     first = shop.prefetch()
     (held,) = first.message.channel._held.values()
     session = find_connection()._session
-    session.command("Queue", "celery/queue/celery", "release", (held.job._reservation.ticket,))
+    session.command(RELEASE_UNTOUCHED, "celery/queue/celery", (held.job._reservation.ticket,))
     second = shop.prefetch()
     shop.start(first)
     shop.start(second)

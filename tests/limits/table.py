@@ -44,6 +44,7 @@ from unisono.store.commands.member.service import COMMIT_INTERVAL_SECONDS_MIN, _
 from unisono.store.server import queries
 from unisono.store.server.gateway import budget
 from unisono.store.state.job_queue import _back_off
+from unisono.store.wire.calls import Need, QueryType
 from unisono.store.wire.messages import FENCES_MAX, NAME_BYTES_MAX
 
 HUGE = 200 * MIB
@@ -218,10 +219,15 @@ async def pass_argument(scene: Scene, argument: object) -> None:
         await scene.items.increment("key", argument)  # type: ignore[arg-type]  # no call takes as many
 
 
+class LargeCalls:
+    kind = "test"
+    large: QueryType[tuple[()], bytes] = QueryType(Need.READ)
+
+
 async def read_result(scene: Scene, result: bytes) -> None:
-    handler = queries.Handler(lambda _query: result, False, queries.Need.READ)
+    handler = queries.Handler(lambda _query: result, False, Need.READ)
     scene.patch.setitem(queries._HANDLERS, ("test", "large"), handler)
-    assert await scene.client._session.read("test", "", "large") == result
+    assert await scene.client._session.read(LargeCalls.large, "", ()) == result
 
 
 async def connect_raw(scene: Scene) -> None:

@@ -22,6 +22,7 @@ from unisono.store.client.url import DefaultTimeout, Url, private_socket
 from unisono.store.commands import client_command
 from unisono.store.server.admin.overview import Overview, decode_overview
 from unisono.store.wire.addresses import UNIX, is_tcp
+from unisono.store.wire.calls import AdminCalls
 from unisono.store.wire.plain_values import decode_unchecked
 
 if TYPE_CHECKING:
@@ -164,11 +165,11 @@ class Target:
         is_local = not any(map(is_tcp, session.addresses))  # so that a failure is certain
         if is_local and (reason := await session.try_members()):
             raise Unavailable(reason)
-        store = decode_overview(await session.read("admin", "", "overview"))
+        store = decode_overview(await session.read(AdminCalls.overview, "", ()))
         ring = None
         if needs_ring:
             with suppress(UnisonoError):  # it is Corosync's, or its daemon is lost
-                arguments = "admin", "", "ring", (diagnosis,)
+                arguments = AdminCalls.ring, "", (diagnosis,)
                 reply = await session.read(*arguments, timeout=RING_TIMEOUT_SECONDS)
                 ring = decode_unchecked(reply)
         return Reading(store, cast("Status | None", ring))

@@ -16,6 +16,7 @@ from unisono.store.client.aio.session import Session
 from unisono.store.client.remote.dial import dialer
 from unisono.store.server.gateway.connection import Connection
 from unisono.store.wire import messages
+from unisono.store.wire.calls import CounterCalls
 from unisono.testing import Cluster
 
 
@@ -147,7 +148,7 @@ async def test_command_in_doubt_stays_in_its_session(site: Site) -> None:
 @simulated
 async def test_oversized_command_fails_alone(site: Site) -> None:
     session = site.client._session
-    calls = [session.command("Counter", "visits", "add", (x,)) for x in (1, 1, "x" * 2**21, 1)]
+    calls = [session.command(CounterCalls.add, "visits", (x,)) for x in (1, 1, "x" * 2**21, 1)]
     *before, error, after = await asyncio.gather(*calls, return_exceptions=True)
     assert (before, after) == ([1, 2], 3)
     assert "too large" in str(error)

@@ -13,6 +13,7 @@ import pytest
 import unisono
 from unisono import Counter, UsageError, blocking, testing
 from unisono.store.client.url import Url, format_url, private_socket, resolve_url
+from unisono.store.wire.calls import AdminCalls
 from unisono.store.wire.permissions import READ_WRITE
 
 
@@ -151,7 +152,7 @@ def test_remote_client_may_inspect_but_not_change_the_cluster(
                 await admin.remove_member("node2")
             for request in [("backup", ("file",), 1.0), ("quota", (1,), 1.0), ()]:
                 with pytest.raises(UsageError, match="invalid administrative request"):
-                    await cluster._session.read("admin", "", "store", request)
+                    await cluster._session.read(AdminCalls.store, "", request)
             with pytest.raises(UsageError, match="needs embedded"):
                 await admin.backup("file")
             with pytest.raises(UsageError, match="not on the ring"):

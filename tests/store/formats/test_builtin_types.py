@@ -11,9 +11,20 @@ from unisono.store.state.collection_types import CounterState
 from unisono.store.state.commands import ObjectState, command
 from unisono.store.state.leases import LeaseTable
 from unisono.store.state.object_table import BUILTIN_TYPES
+from unisono.store.wire.calls import CommandType
 from unisono.store.wire.payloads import decode_results
 
 NEXT_LEVEL = LEVELS.high + 1
+
+
+class FlagCalls:
+    kind = "Flag"
+    set = CommandType(level=NEXT_LEVEL)
+
+
+class NextCounterCalls:
+    kind = "Counter"
+    greet = CommandType(level=NEXT_LEVEL)
 
 
 class FlagState(ObjectState):
@@ -23,13 +34,13 @@ class FlagState(ObjectState):
         super().__init__(leases, floor)
         self.is_set = False
 
-    @command(level=NEXT_LEVEL)
+    @command(FlagCalls.set)
     def set(self) -> None:
         self.is_set = True
 
 
 class NextCounterState(CounterState):
-    @command(level=NEXT_LEVEL)
+    @command(NextCounterCalls.greet)
     def greet(self) -> str:
         return "hello"
 

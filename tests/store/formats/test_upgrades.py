@@ -20,6 +20,7 @@ from unisono.replication.storage import records
 from unisono.store.client.remote import channel
 from unisono.store.server import member
 from unisono.store.server.admin import offline
+from unisono.store.wire.calls import QueryType
 from unisono.testing import Cluster
 
 OLD, NEXT, LATER = "1.0", "2.0", "3.0"
@@ -27,6 +28,11 @@ LEVELS = {OLD: Levels(3, 3), NEXT: Levels(3, 4), LATER: Levels(4, 5)}
 PAUSE = 0.1
 
 Install = Callable[[str], None]
+
+
+class NextDictCalls:
+    kind = "Dict"
+    later = QueryType()
 
 
 @pytest.fixture
@@ -206,7 +212,7 @@ def test_calls_with_a_key_wait_for_level_5(monkeypatch: pytest.MonkeyPatch) -> N
             with pytest.raises(UsageError, match=r"needs format level 5, .* 4: .* raise-level"):
                 await anext(events)
             with pytest.raises(UsageError, match=r"no query Dict.later: check its release"):
-                await client._session.read("Dict", "items", "later")
+                await client._session.read(NextDictCalls.later, "items", ())
             driver = members.gateways[1].member.driver
             driver.core.settings = replace(driver.core.settings, levels=Levels(4, 5))
             driver.core.state._settings = driver.core.settings

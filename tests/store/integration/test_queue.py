@@ -20,6 +20,7 @@ from unisono.store import limits
 from unisono.store.client.aio.job_queue import Consumer
 from unisono.store.server.watches import OFFER_SECONDS
 from unisono.store.state.catalog import Catalog
+from unisono.store.wire.calls import LeaseCalls, ObjectCalls, QueueCalls
 from unisono.testing import Cluster, Process
 
 
@@ -214,7 +215,7 @@ def test_success_counts_whoever_holds_the_job(end: Any, wait: bool) -> None:
     async def scenario(lab: QueueCluster, jobs: Queue[Any]) -> None:
         await jobs.put("slow")
         (first,) = await jobs.take()
-        await lab.cluster._session.command("leases", "", "close")
+        await lab.cluster._session.command(LeaseCalls.close, "", ())
         async with unisono.connect(lab.sim.url) as other:
             (second,) = await (own := await other.open("jobs", Queue)).take()
             await jobs.acknowledge(first, wait=wait)
@@ -232,8 +233,8 @@ async def test_late_acknowledgement_spares_a_new_queue_of_that_name(
 ) -> None:
     await jobs.put("old")
     (old,) = await jobs.take()
-    await lab.cluster._session.command("leases", "", "close")
-    await lab.cluster._session.command("objects", "jobs", "delete")
+    await lab.cluster._session.command(LeaseCalls.close, "", ())
+    await lab.cluster._session.command(ObjectCalls.delete, "jobs", ())
     await jobs.put("new")
     await jobs.acknowledge(old)
     assert await jobs.count() == 1
@@ -464,7 +465,7 @@ def test_job_wakes_one_consumer_and_others_if_that_hangs(monkeypatch: pytest.Mon
         return request(*arguments)
 
     async def scenario(lab: QueueCluster, jobs: Queue[Any]) -> None:
-        hung = asyncio.ensure_future(lab.cluster._session.read("Queue", "jobs", "wait"))
+        hung = asyncio.ensure_future(lab.cluster._session.read(QueueCalls.wait, "jobs", ()))
         waiting = asyncio.gather(*(take(jobs) for _ in range(6)))
         await asyncio.sleep(1)
         await jobs.put(0)
@@ -506,7 +507,7 @@ async def test_many_frozen_consumers_delay_a_job_only_briefly(
     lab: QueueCluster, jobs: Queue[Any]
 ) -> None:
     read = lab.cluster._session.read
-    frozen = asyncio.gather(*(read("Queue", "jobs", "wait") for _ in range(100)))
+    frozen = asyncio.gather(*(read(QueueCalls.wait, "jobs", ()) for _ in range(100)))
     consumer = asyncio.create_task(take(jobs))
     await asyncio.sleep(1)
     await jobs.put("job")
@@ -684,7 +685,7 @@ async def test_late_acknowledgement_counts(lab: QueueCluster, jobs: Queue[Any]) 
     overdue, *orphans = await jobs.take(deadline=1) + await jobs.take(2)
     await asyncio.sleep(2)
     await jobs.acknowledge(overdue)
-    await lab.cluster._session.command("leases", "", "close")
+    await lab.cluster._session.command(LeaseCalls.close, "", ())
     assert len(await collect(jobs.failed())) == 2
     _ = jobs.acknowledge(orphans[0], wait=False)  # as from a plain thread
     await jobs.acknowledge(orphans[1])
@@ -722,7 +723,7 @@ def test_ids_are_unique_across_queues_deletions_and_restarts(tmp_path: Path) -> 
     async def scenario(lab: QueueCluster, jobs: Queue[Any]) -> None:
         other = await lab.cluster.open("other", Queue)
         ids = [await each.put(0) for each in (jobs, other, jobs, other)]
-        await lab.cluster._session.command("objects", "other", "delete")
+        await lab.cluster._session.command(ObjectCalls.delete, "other", ())
         await lab.sim.stop_member(1)
         lab.sim.start_members(1)
         assert len({*ids, await jobs.put(0), await other.put(0)}) == 6

@@ -18,14 +18,15 @@ from unisono.replication.protocol.configuration import Configuration
 from unisono.replication.protocol.log import LogEntry, Participant, ViewRecord
 from unisono.store.state import operations
 from unisono.store.state.catalog import Catalog
+from unisono.store.state.commands import TABLE_COMMANDS
 from unisono.store.state.lease_records import LeaseRecord
-from unisono.store.state.lock_table import SIGNATURES
 from unisono.store.state.object_table import BUILTIN_TYPES
 from unisono.store.state.operations import ClientWrite, Connect, Expire
 from unisono.store.wire.plain_values import check_client_batch, encode, pack
 
 MEMBER = b"member"
 CLIENTS = [bytes([number]) * 20 for number in range(3)]
+SIGNATURES = {name: x.types for (kind, name), x in TABLE_COMMANDS.items() if kind == "locks"}
 CLASSES: dict[bytes, Any] = {name.encode(): cls for name, cls in BUILTIN_TYPES.items()}
 TYPICAL: dict[type, list[Any]] = {
     int: [0, 1, 1, 2, 3],

@@ -7,8 +7,11 @@ from typing import Any
 import pytest
 
 from unisono import QuotaExceeded, UnisonoError, UsageError
+from unisono.replication.levels import LEVELS
 from unisono.store import limits
+from unisono.store.state.commands import find_table_command
 from unisono.store.state.effects import Effect, Wake
+from unisono.store.state.lease_records import LeaseRecord
 from unisono.store.state.leases import LeaseTable
 from unisono.store.state.lock_table import KIND, TICKET_BYTES, LockTable, decode_rows
 from unisono.store.wire import messages
@@ -27,6 +30,10 @@ class Table(LockTable):
     @property
     def woken(self) -> list[Hashable]:
         return [each.topic for each in self.effects if isinstance(each, Wake)]
+
+    def execute(self, session: LeaseRecord, name: bytes, command: str, arguments: Any) -> object:
+        method = find_table_command("locks", command, arguments, LEVELS.high)
+        return method(self, session, name, *arguments)
 
     def run(self, lease: int, command: str, *arguments: object, name: bytes = b"job") -> Any:
         """Execute a command as a log entry of its own. Return its result or its error's class."""

@@ -20,6 +20,7 @@ from unisono.store.state.dictionary import DictState
 from unisono.store.state.leases import LeaseTable
 from unisono.store.state.tables import UNSET, KeyTable, NumberTable, Table
 from unisono.store.state.tracked_values import CLOSED_UNDO_LOG, Journal
+from unisono.store.wire.calls import CommandType
 from unisono.store.wire.plain_values import decode, encode
 
 STRINGS = sorted({*map("".join, product(["", *"\0\1\2a\xff\ud800\U0010ffff"], repeat=2))})
@@ -181,17 +182,22 @@ def test_image_cannot_put_a_container_into_an_attribute() -> None:
         state.load().add(encode([{"_keys_max": [1]}, {}, {}]))
 
 
+class FailingCalls:
+    kind = "Dict"
+    fail, invent, hoard = (CommandType(level=LEVELS.high) for _ in range(3))
+
+
 class FailingState(DictState):
-    @command(level=LEVELS.high)
+    @command(FailingCalls.fail)
     def fail(self) -> None:
         self._evicts, self.timers.clock_ms, self.history.revision = True, 7, 8
         raise UsageError("too late")
 
-    @command(level=LEVELS.high)
+    @command(FailingCalls.invent)
     def invent(self) -> None:
         self.unknown = 1
 
-    @command(level=LEVELS.high)
+    @command(FailingCalls.hoard)
     def hoard(self) -> None:
         self._keys_max = [1]
 

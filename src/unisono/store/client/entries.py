@@ -1,9 +1,10 @@
 """The records that the methods of `Dict` and `Queue` take and return."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from datetime import timedelta
-from typing import Any, Generic, Literal, NamedTuple, Protocol
+from typing import Generic, Literal, NamedTuple, Protocol
 
+from unisono.store.wire.calls import JobRow
 from unisono.store.wire.values import K, V
 
 
@@ -120,7 +121,7 @@ class Job(Generic[V]):
 
     __slots__ = ("_data", "_decode", "_reservation", "_value", "attempt", "error", "id", "queue")
 
-    def __init__(self, queue: str, row: Sequence[Any], decode: Callable[[bytes], V]) -> None:
+    def __init__(self, queue: str, row: JobRow, decode: Callable[[bytes], V]) -> None:
         self.queue = queue
         self._reservation: object = None
         self.id: int = row[0]

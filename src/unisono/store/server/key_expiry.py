@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from math import ceil, inf
-from typing import Final
+from typing import Any, Final
 
 from unisono._os.lease_host import lease_host
 from unisono._os.wall_clock import wall_time
@@ -101,7 +101,7 @@ class _Clock:
         driver: ReplicaDriver,
         catalog: Catalog,
         name: bytes,
-        timers: Timers,
+        timers: Timers[Any],
         on_idle: Callable[[bytes], object],
         boot_id: str,
     ) -> None:

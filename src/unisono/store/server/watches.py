@@ -13,8 +13,9 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from unisono._base.errors import UsageError
 from unisono.store.limits import KEY_PAGE_BYTES, KEYS_PER_PAGE_MAX, WATCH_HISTORY_BYTES_MIN
-from unisono.store.state.dictionary import RawEvent, WatchHistory
+from unisono.store.state.dictionary import WatchHistory
 from unisono.store.state.job_queue import READY, JobIndexes, QueueState
+from unisono.store.wire.calls import RawEvent, as_row
 from unisono.store.wire.keys import OneKey, Selection, measure_key
 
 PROGRESS_REPORTS_PER_HISTORY: Final = 8
@@ -172,7 +173,7 @@ class Watches:
 class Page(NamedTuple):
     """Some events, and the position that follows them."""
 
-    events: list[list[Any]]
+    events: list[RawEvent]
     after: int
     """The last revision that has been reported completely."""
     skip: int
@@ -194,7 +195,7 @@ def read_changes(history: WatchHistory, keys: Selection, after: int, skip: int) 
             break
         events += selected
         after, skip, size = group.last, 0, size + group.size
-    return Page([*map(list, events)], after, skip, after == history.revision)
+    return Page([*map(as_row, events)], after, skip, after == history.revision)
 
 
 def _count_fitting(events: list[RawEvent]) -> int:

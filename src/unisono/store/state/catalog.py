@@ -16,8 +16,7 @@ advance the clocks of objects.
 The catalog performs no I/O and calls nothing outside itself. It returns `effects` instead.
 """
 
-from collections.abc import Callable, Iterator, Sequence
-from functools import partial
+from collections.abc import Iterator, Sequence
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple, assert_never
 
@@ -37,7 +36,12 @@ from unisono.replication.levels import NO_LEVEL
 from unisono.replication.protocol.log import LogEntry, ViewRecord
 from unisono.store import limits
 from unisono.store.limits import QUOTA_BYTES_MAX
-from unisono.store.state.commands import BATCH_GROWTH_BYTES_MAX, CommandContext
+from unisono.store.state.commands import (
+    BATCH_GROWTH_BYTES_MAX,
+    CommandContext,
+    find_table_command,
+    table_command,
+)
 from unisono.store.state.dictionary import DictState
 from unisono.store.state.effects import (
     Applied,
@@ -81,6 +85,7 @@ from unisono.store.state.operations import (
     decode_entry,
 )
 from unisono.store.state.revocations import Revocations
+from unisono.store.wire.calls import LeaseCalls, LockCalls, ObjectCalls, QueueCalls
 from unisono.store.wire.payloads import (
     Failure,
     Run,
@@ -106,8 +111,9 @@ _OBJECT_COST: Final = 16
 """The number of holdings that take as long to remove as an object takes to unpack and visit."""
 _HOLDINGS_SEARCHED_MAX: Final = 32
 """The number of a session's latest holdings among which a write looks for a reserved job."""
-_TABLE_KINDS: Final = frozenset({"locks", "leases", "objects"})
+_TABLE_KINDS: Final = frozenset({LockCalls.kind, LeaseCalls.kind, ObjectCalls.kind})
 """The kinds of request that concern one of the catalog's own tables, rather than an object."""
+_FOLLOW_UPS: Final = QueueCalls.follow_up, QueueCalls.follow_up_with_key
 _PRODUCER_NOTE: Final = (
     f" (new jobs are refused from {limits.PRODUCER_PERCENT_MAX}%, so that consumers can catch up)"
 )
@@ -330,43 +336,44 @@ class Catalog:
 
     def _run_on_table(
         self, session: LeaseRecord, request: ClientWrite, runs: list[Run]
-    ) -> list[Any]:
-        if request.kind == "locks":
-            return _run_each(partial(self.locks.execute, session, request.name), runs)
-        if request.kind == "leases":
-            results = _run_each(partial(self._run_lease_command, session), runs)
+    ) -> list[object]:
+        kind = request.kind
+        results: list[object] = []
+        table = self.locks if kind == LockCalls.kind else self
+        for command, width, flat in runs:
+            for arguments in split_run(width, flat):
+                try:
+                    method = find_table_command(kind, command, arguments, self.level)
+                    results.append(method(table, session, request.name, *arguments))
+                except UnisonoError as error:
+                    results.append(Failure(error))
+        if kind == LeaseCalls.kind:
             self._sweep()
-            return results
-        return _run_each(partial(self._run_object_command, request.name), runs)
+        return results
 
-    def _run_object_command(self, name: bytes, command: str, arguments: Sequence[Any]) -> bool:
-        if command != "delete" or arguments:
-            raise UsageError(f"malformed object command {command[:40]!a}")
+    @table_command(ObjectCalls.delete)
+    def _delete(self, _session: LeaseRecord, name: bytes) -> bool:
         return self._delete_object(name)
 
-    def _run_lease_command(
-        self, session: LeaseRecord, command: str, arguments: Sequence[Any]
-    ) -> float | None:
-        table = self.leases
-        match [command, *arguments]:
-            case ["grant", seconds]:
-                return self._grant(session, seconds)
-            case ["renew", int(number)]:
-                if lease := self._find_own(session, number):
-                    table.renew(lease)
-                return lease.seconds if lease else 0
-            case ["revoke", int(number)]:
-                if lease := self._find_own(session, number):
-                    table.end(lease)
-                return lease is not None
-            case ["close"]:
-                if not session.has_ended:
-                    table.end(session)
-                return None
-            case _:
-                raise UsageError(f"malformed lease command {command[:40]!a}")
+    @table_command(LeaseCalls.renew)
+    def _renew(self, session: LeaseRecord, _name: bytes, number: int) -> float:
+        if lease := self._find_own(session, number):
+            self.leases.renew(lease)
+        return lease.seconds if lease else 0
 
-    def _grant(self, session: LeaseRecord, seconds: object) -> int:
+    @table_command(LeaseCalls.revoke)
+    def _revoke(self, session: LeaseRecord, _name: bytes, number: int) -> bool:
+        if lease := self._find_own(session, number):
+            self.leases.end(lease)
+        return lease is not None
+
+    @table_command(LeaseCalls.close)
+    def _close(self, session: LeaseRecord, _name: bytes) -> None:
+        if not session.has_ended:
+            self.leases.end(session)
+
+    @table_command(LeaseCalls.grant)
+    def _grant(self, session: LeaseRecord, _name: bytes, seconds: object) -> int:
         table = self.leases
         if session.scope == WRITES_NOTHING:
             raise table.deny(session, "may not create a lease: it has no write permission")
@@ -388,7 +395,7 @@ class Catalog:
 
     def _run_on_object(
         self, session: LeaseRecord, request: ClientWrite, runs: list[Run]
-    ) -> list[Any]:
+    ) -> list[object]:
         """Run commands on an object, which comes to exist only if they change it."""
         context = CommandContext(
             self.leases.index, self.leases.token_base, session.id, request.time
@@ -433,7 +440,7 @@ class Catalog:
             # A short queue takes a consumer's jobs regardless, or a pipeline would stop there.
             room = max(extended - withheld, min(extended - percent, percent - row.charged_bytes))
         # Below its level, a command must not give its batch more room than older members give it.
-        follow_ups = ("follow_up", "follow_up_with_key") if self.level >= 5 else ("follow_up",)
+        follow_ups = [each.name for each in _FOLLOW_UPS if each.level <= self.level]
         is_follow_up = is_queue and all(name in follow_ups for name, _, _ in runs)
         return max(room, free) if is_follow_up else room
 
@@ -700,17 +707,6 @@ class Catalog:
                 else:
                     assert name in objects, "a sweep would stop all members at a missing object"
         assert not any(holders.values()), "a lock, key or reservation would outlive its lease"
-
-
-def _run_each(execute: Callable[[str, Sequence[Any]], Any], runs: list[Run]) -> list[Any]:
-    results = []
-    for command, width, flat in runs:
-        for arguments in split_run(width, flat):
-            try:
-                results.append(execute(command, arguments))
-            except UnisonoError as error:
-                results.append(Failure(error))
-    return results
 
 
 class Capacities(Struct, array_like=True):

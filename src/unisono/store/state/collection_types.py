@@ -1,12 +1,13 @@
 """The state machines of `Set` and `Counter`."""
 
 from itertools import accumulate
-from typing import Any, Final
+from typing import Final
 
 from unisono._base.errors import UsageError
 from unisono.store.state.commands import ObjectState, command, query
 from unisono.store.state.leases import LeaseTable
 from unisono.store.state.tables import KeyTable
+from unisono.store.wire.calls import CounterCalls, ScanPage, SetCalls, as_row
 from unisono.store.wire.keys import (
     StoredKey,
     check_prefix,
@@ -21,31 +22,31 @@ AMOUNT_MAX: Final = 2**256
 class SetState(ObjectState):
     """A `Set` as the members see it. Its elements are encoded like the keys of a `Dict`."""
 
-    kind = "Set"
+    kind = SetCalls.kind
 
     def __init__(self, leases: LeaseTable, floor: int) -> None:
         super().__init__(leases, floor)
         self._items = KeyTable(self._journal)
 
-    @query()
+    @query(SetCalls.contains)
     def contains(self, member: StoredKey) -> bool:
         """Return True if the element is in the set."""
         check_stored_key(member)
         return member in self._items
 
-    @query()
+    @query(SetCalls.count)
     def count(self) -> int:
         """Return the number of elements."""
         return len(self._items)
 
-    @query()
-    def scan(self, prefix: str, start: StoredKey) -> list[Any]:
+    @query(SetCalls.scan)
+    def scan(self, prefix: str, start: StoredKey) -> ScanPage[StoredKey]:
         """Return a page of elements, the start of the next page or None, and 0 for a revision."""
         check_stored_key(start)
-        return [*self._items.read_page(check_prefix(prefix), start), 0]
+        return as_row((*self._items.read_page(check_prefix(prefix), start), 0))
 
-    @command()
-    def add(self, member: Any) -> bool:
+    @command(SetCalls.add)
+    def add(self, member: StoredKey) -> bool:
         """Add an element, and return True if it was absent."""
         check_stored_key(member)
         if member in self._items:
@@ -54,8 +55,8 @@ class SetState(ObjectState):
         self._items[member] = b""
         return True
 
-    @command()
-    def discard(self, member: Any) -> bool:
+    @command(SetCalls.discard)
+    def discard(self, member: StoredKey) -> bool:
         """Remove an element, and return True if it was present."""
         check_stored_key(member)
         if member not in self._items:
@@ -63,12 +64,12 @@ class SetState(ObjectState):
         del self._items[member]
         return True
 
-    @command()
+    @command(SetCalls.clear)
     def clear(self) -> None:
         """Remove all elements."""
         self._items = KeyTable(self._journal)
 
-    def export(self) -> list[Any]:
+    def export(self) -> list[object]:
         """Return the elements as plain values. One that is malformed remains encoded."""
         return [*map(decode_key_for_display, self._items)]
 
@@ -84,13 +85,13 @@ class SetState(ObjectState):
 class CounterState(ObjectState):
     """A `Counter` as the members see it."""
 
-    kind = "Counter"
+    kind = CounterCalls.kind
 
     def __init__(self, leases: LeaseTable, floor: int) -> None:
         super().__init__(leases, floor)
         self._value = 0
 
-    @query()
+    @query(CounterCalls.get)
     def get(self) -> int:
         """Return the value."""
         return self._value
@@ -106,7 +107,7 @@ class CounterState(ObjectState):
         self._value = values[-1]
         return values
 
-    @command(bulk=_add_all)
+    @command(CounterCalls.add, bulk=_add_all)
     def add(self, amount: int = 1) -> int:
         """Add `amount`, which may be negative, and return the new value.
 

@@ -1,30 +1,42 @@
-"""How the built-in types declare their commands and queries, and how a member runs them.
+"""How the state implements the calls that `wire.calls` declares, and how a member runs them.
 
 A *command* is a method that every member executes in log order. A *query* is one that a single
-member answers from its own state. The decorator is all that a new one needs on the member's side:
-the gateway requires write permission on the object's name for every command, and read permission
-for every query.
+member answers from its own state. A decorator ties each to its declaration, and has mypy compare
+their types.
 """
 
 from abc import abstractmethod
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import chain
-from typing import Any, ClassVar, Final, NamedTuple, NoReturn, TypeVar
+from typing import (
+    Any,
+    ClassVar,
+    Final,
+    NamedTuple,
+    NoReturn,
+    TypeVar,
+    TypeVarTuple,
+    get_type_hints,
+)
 
 from msgspec import Struct
 
 from unisono._base.errors import QuotaExceeded, UsageError, WireError
-from unisono.replication.levels import NO_LEVEL, RAISE_ADVICE
+from unisono.replication.levels import RAISE_ADVICE
+from unisono.store.state.lease_records import LeaseRecord
 from unisono.store.state.leases import LeaseTable, ObjectLeases
 from unisono.store.state.operations import Tick
 from unisono.store.state.timers import Timer, Timers
 from unisono.store.state.tracked_values import CLOSED_UNDO_LOG, Collection, Journal, Tracked
+from unisono.store.wire.calls import CommandType, Declaration, LockCalls, Need, QueryType
 from unisono.store.wire.payloads import Failure, Run, split_run, split_runs
 from unisono.store.wire.plain_values import are_atom_types, decode, decode_unchecked, encode
 
-F = TypeVar("F", bound=Callable[..., Any])
+S = TypeVar("S")
+R = TypeVar("R")
+Ts = TypeVarTuple("Ts")
 
 QUOTA_MESSAGE: Final = (
     "the cluster's memory quota is used up: delete data or objects, or raise it with "
@@ -37,7 +49,7 @@ _DECLARATION: Final = "_unisono_declaration"
 """The attribute in which a decorator leaves its `CommandSpec` or `QuerySpec`."""
 
 
-# -- declaring commands and queries ----------------------------------------------------------------
+# -- implementing commands and queries -------------------------------------------------------------
 
 
 class CommandContext(Struct, gc=False):
@@ -70,58 +82,108 @@ class CommandContext(Struct, gc=False):
 class CommandSpec(NamedTuple):
     """A method that `command` has marked."""
 
-    function: Callable[..., Any]
-    level: int
-    bulk: Callable[..., list[Any]] | None
+    function: Callable[..., object]
+    call: Declaration
+    bulk: Callable[..., Sequence[object]] | None
 
 
 class QuerySpec(NamedTuple):
-    """A method that `query` has marked."""
+    """A method that `query` or `clock_query` has marked."""
 
-    function: Callable[..., Any]
+    function: Callable[..., object]
+    call: Declaration
     reads_clock: bool
 
 
+class TableCommandSpec(NamedTuple):
+    """A method that `table_command` has marked."""
+
+    function: Callable[..., object]
+    call: Declaration
+    types: tuple[type, ...]
+
+
+TABLE_COMMANDS: Final[dict[tuple[str, str], TableCommandSpec]] = {}
+"""By kind and name."""
+
+
 def command(
-    *, level: int = NO_LEVEL, bulk: Callable[..., list[Any]] | None = None
-) -> Callable[[F], F]:
-    """Mark a method as a command. Its name and its arguments appear in the log.
+    call: CommandType[tuple[*Ts], R], *, bulk: Callable[..., Sequence[R]] | None = None
+) -> Callable[[Callable[[S, *Ts], R]], Callable[[S, *Ts], R]]:
+    """Mark a method of an object as a command.
 
     It must be deterministic, and must validate its arguments. If it raises, its changes are rolled
     back and the client gets the exception.
 
     Args:
-        level: The format level that introduces it. It is refused below that, because members that
-            lack it would diverge from those that execute it. By default, every level has it.
+        call: Its declaration.
         bulk: A faster replacement for a run of consecutive calls. It receives one list per
             parameter, and returns their results. If it raises, the calls run individually.
     """
-
-    def mark(function: F) -> F:
-        setattr(function, _DECLARATION, CommandSpec(function, level, bulk))
-        return function
-
-    return mark
+    assert call.needs is Need.WRITE, "the gateway authorizes a batch without decoding it"
+    return partial(_mark, CommandSpec, call, bulk)
 
 
-def query(*, reads_clock: bool = False) -> Callable[[F], F]:
-    """Mark a method as a query, which runs after a read barrier.
+def query(
+    call: QueryType[tuple[*Ts], R],
+) -> Callable[[Callable[[S, *Ts], R]], Callable[[S, *Ts], R]]:
+    """Mark a method of an object as a query, which runs after a read barrier.
 
     It must validate its arguments, change nothing, and return a plain value of bounded size.
+    """
+    return partial(_mark, QuerySpec, call, False)
 
-    Args:
-        reads_clock: Whether its first argument is the member's estimate of the logical clock in
-            milliseconds, which the client's arguments follow.
+
+def clock_query(
+    call: QueryType[tuple[*Ts], R],
+) -> Callable[[Callable[[S, float, *Ts], R]], Callable[[S, float, *Ts], R]]:
+    """Mark a `query` that first takes the member's estimate of the logical clock, in ms."""
+    return partial(_mark, QuerySpec, call, True)
+
+
+def _mark(spec: Callable[..., object], call: Declaration, option: object, function: S) -> S:
+    setattr(function, _DECLARATION, spec(function, call, option))
+    return function
+
+
+def table_command(
+    call: CommandType[tuple[*Ts], R],
+) -> Callable[
+    [Callable[[S, LeaseRecord, bytes, *Ts], R]], Callable[[S, LeaseRecord, bytes, *Ts], R]
+]:
+    """Mark a command of the catalog's own tables, which first takes the session and the name.
+
+    Its arguments are checked against its annotations, which must therefore be classes and never
+    change. Nothing rolls it back, so it may raise only before its first change.
     """
 
-    def mark(function: F) -> F:
-        setattr(function, _DECLARATION, QuerySpec(function, reads_clock))
+    def register(
+        function: Callable[[S, LeaseRecord, bytes, *Ts], R],
+    ) -> Callable[[S, LeaseRecord, bytes, *Ts], R]:
+        _session, _name, *types, _result = get_type_hints(function).values()
+        TABLE_COMMANDS[call.kind, call.name] = TableCommandSpec(function, call, (*types,))
         return function
 
-    return mark
+    return register
 
 
 # -- running them ----------------------------------------------------------------------------------
+
+
+def find_table_command(
+    kind: str, name: str, arguments: tuple[Any, ...], level: int
+) -> Callable[..., object]:
+    """Return the method for a call, or raise UsageError. Sessions store that, so it is fixed."""
+    spec = TABLE_COMMANDS.get((kind, name))
+    if spec and spec.call.level > level:
+        spec = None
+    if kind == LockCalls.kind:
+        if spec and (*map(type, arguments),) == spec.types and 0 <= arguments[0] < 2**63:
+            return spec.function
+        raise UsageError(f"malformed lock command {name!r:.40}")
+    if spec and len(arguments) == len(spec.types) and all(map(isinstance, arguments, spec.types)):
+        return spec.function
+    raise UsageError(f"malformed {kind.removesuffix('s')} command {name[:40]!a}")
 
 
 class ObjectState(Tracked):
@@ -136,26 +198,26 @@ class ObjectState(Tracked):
 
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
-        specs = {name: getattr(each, _DECLARATION, None) for name, each in vars(cls).items()}
-        cls.commands = cls.commands | {n: s for n, s in specs.items() if type(s) is CommandSpec}
-        cls.queries = cls.queries | {n: s for n, s in specs.items() if type(s) is QuerySpec}
+        specs = [getattr(each, _DECLARATION, None) for each in vars(cls).values()]
+        cls.commands = cls.commands | {s.call.name: s for s in specs if type(s) is CommandSpec}
+        cls.queries = cls.queries | {s.call.name: s for s in specs if type(s) is QuerySpec}
 
     def __init__(self, leases: LeaseTable, floor: int) -> None:
         """Create an empty object, which hands out only revisions and IDs above `floor`."""
         super().__init__(Journal())
         self.leases = ObjectLeases(leases)
-        self.timers: Timers | None = None
+        self.timers: Timers[Any] | None = None
         self._parts: tuple[Tracked, ...] = ()
         """The objects that hold the rest of its state, and share its journal."""
 
     @classmethod
     def list_commands(cls, level: int) -> list[str]:
         """Return the names of the commands at `level`. There are none if the type is newer."""
-        return sorted(name for name, spec in cls.commands.items() if spec.level <= level)
+        return sorted(name for name, spec in cls.commands.items() if spec.call.level <= level)
 
     def run_commands(
         self, context: CommandContext, runs: Iterable[Run], level: int, room_bytes: int
-    ) -> list[Any]:
+    ) -> list[object]:
         """Execute commands, and return a result or a `Failure` for each.
 
         Args:
@@ -164,7 +226,7 @@ class ObjectState(Tracked):
             level: The cluster's format level.
             room_bytes: What is left of the memory quota.
         """
-        results: list[Any] = []
+        results: list[object] = []
         object.__setattr__(self, "_context", context)  # it needs no undo record
         if room_bytes < BATCH_GROWTH_BYTES_MAX:
             runs = self._split_near_quota(runs, room_bytes)
@@ -173,8 +235,8 @@ class ObjectState(Tracked):
         try:
             for name, width, flat in runs:
                 spec = self.commands.get(name)
-                if spec is None or spec.level > level:  # each call's error repeats the name
-                    spec = CommandSpec(partial(_refuse, name[:NAME_CHARS_MAX]), level, None)
+                if spec is None or spec.call.level > level:  # each call's error repeats the name
+                    spec = CommandSpec(partial(_refuse, name[:NAME_CHARS_MAX]), CommandType(), None)
                 if len(flat) > width and self._run_in_bulk(spec, width, flat, results):
                     continue
                 for arguments in (flat,) if len(flat) == width > 0 else split_run(width, flat):
@@ -198,7 +260,7 @@ class ObjectState(Tracked):
                 size_max, context.creation_bytes = size_max - context.creation_bytes, 0
 
     def _run_in_bulk(
-        self, spec: CommandSpec, width: int, arguments: list[Any], results: list[Any]
+        self, spec: CommandSpec, width: int, arguments: list[object], results: list[object]
     ) -> bool:
         """Run many calls as one. Return False if they have to run individually."""
         if spec.bulk is None or not width:
@@ -248,7 +310,7 @@ class ObjectState(Tracked):
     # -- what a type overrides ---------------------------------------------------------------------
 
     @abstractmethod
-    def export(self) -> Any:
+    def export(self) -> object:
         """Return the contents as plain values, or an iterator over them."""
 
     def measure(self) -> int:
@@ -313,7 +375,7 @@ class ImageLoader:
         except (ValueError, TypeError, LookupError, AttributeError, UsageError) as error:
             raise WireError(f"malformed object image: {error!r}") from error
 
-    def _add_head(self, head: list[dict[str, Any]]) -> None:
+    def _add_head(self, head: list[dict[str, object]]) -> None:
         # Attributes that the image's release did not have keep their values from `__init__`.
         self._has_head = True
         for part, values in zip(self._parts, head, strict=True):
@@ -321,7 +383,7 @@ class ImageLoader:
                 raise TypeError("an attribute is not an atom")
             vars(part).update(values)
 
-    def _add_page(self, part: int, name: str, entries: Any, *fields: Any) -> None:
+    def _add_page(self, part: int, name: str, entries: object, *fields: object) -> None:
         if type(entries) is not list or {*map(type, entries)} != {bytes}:
             raise TypeError("the entries are not a list of bytes")
         vars(self._parts[part])[name].load(entries, *fields)

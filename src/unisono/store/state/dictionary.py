@@ -23,7 +23,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate, filterfalse, groupby, islice, takewhile
 from struct import Struct
-from typing import Any, Final, Literal, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeVar
 
 from unisono._base.errors import Compacted, QuotaExceeded, UsageError, WireError
 from unisono.store.limits import (
@@ -36,12 +36,22 @@ from unisono.store.limits import (
     TIMERS_PER_STEP_MAX,
     WATCH_HISTORY_BYTES_MAX,
 )
-from unisono.store.state.commands import ObjectState, command, query
+from unisono.store.state.commands import ObjectState, clock_query, command, query
 from unisono.store.state.heap import new_block
 from unisono.store.state.leases import LeaseTable
 from unisono.store.state.tables import UNSET, KeyTable, NumberTable
 from unisono.store.state.timers import DUE, SERIAL, TIMER_COLUMNS, Timer, Timers
 from unisono.store.state.tracked_values import Collection, Journal, Tracked
+from unisono.store.wire.calls import (
+    Deleted,
+    DictCalls,
+    EventKind,
+    Expiry,
+    KeyRow,
+    RawEvent,
+    ScanPage,
+    as_row,
+)
 from unisono.store.wire.keys import (
     HEADER,
     NO_EXPIRY,
@@ -59,6 +69,8 @@ from unisono.store.wire.keys import (
 )
 from unisono.store.wire.plain_values import SMALL_BYTES, decode, decode_unchecked, encode
 from unisono.store.wire.values import decode_for_display
+
+V = TypeVar("V")
 
 FIRST_REVISION: Final = 1
 """The revision of a `Dict` that has never changed. 0 is reserved for keys that are missing."""
@@ -78,12 +90,7 @@ _GROUP_HEAD: Final = Struct(">QH")
 """The start of an encoded group: its last revision, and its number of revisions."""
 _GROUP_OVERHEAD_BYTES: Final = 112
 _GROUPS_TRIMMED_MAX: Final = 4_096
-Expiry: TypeAlias = Sequence[int | None]
-"""A TTL in milliseconds and a lease, of which exactly one is None."""
-Kind = Literal["put", "delete", "expire"]
-RawEvent = tuple[Kind, Any, bytes | None, int]
-"""A `KeyEvent` whose key and value have not been decoded."""
-Events = tuple[Kind, Sequence[Any], list[Any], list[bytes]]
+Events = tuple[EventKind, Sequence[StoredKey], list[StoredKey], list[bytes]]
 """The last four fields of an `EventGroup`."""
 
 
@@ -91,8 +98,8 @@ class DictState(ObjectState):
     """A `Dict` as the members see it."""
 
     __slots__ = ("history",)
-    kind = "Dict"
-    timers: Timers
+    kind = DictCalls.kind
+    timers: Timers[StoredKey]
 
     def __init__(self, leases: LeaseTable, floor: int) -> None:
         super().__init__(leases, floor)
@@ -119,13 +126,13 @@ class DictState(ObjectState):
 
     # -- queries -----------------------------------------------------------------------------------
 
-    @query()
+    @query(DictCalls.get)
     def get(self, key: StoredKey) -> bytes | None:
         """Return a key's value, or None if it is missing."""
         check_stored_key(key)
         return self._items.read(key, _VALUE_START)
 
-    @query()
+    @query(DictCalls.get_many)
     def get_many(self, keys: list[StoredKey]) -> list[bytes | None]:
         """Return the values of as many of the first keys as fit into a page."""
         if type(keys) is not list:
@@ -139,48 +146,49 @@ class DictState(ObjectState):
                 break
         return values
 
-    @query()
-    def get_aging(self, keys: list[StoredKey]) -> list[list[Any]]:
+    @query(DictCalls.get_aging)
+    def get_aging(self, keys: list[StoredKey]) -> list[tuple[bytes | None, bool]]:
         """Return each value of `get_many`, and whether its key is of an earlier generation."""
         pairs, read_cells = zip(self.get_many(keys), keys, strict=False), self._items.read_cells
-        return [[value, read_cells(key)[_CREATED] < self._generation] for value, key in pairs]
+        return [as_row((x, read_cells(key)[_CREATED] < self._generation)) for x, key in pairs]
 
-    @query(reads_clock=True)
-    def entry(self, clock_ms: float, key: StoredKey) -> list[Any] | None:
+    @clock_query(DictCalls.entry)
+    def entry(self, clock_ms: float, key: StoredKey) -> KeyRow | None:
         """Return a key's row as `scan` does, or None if it is missing."""
         check_stored_key(key)
         return self._read_row(key, clock_ms)
 
-    @query()
+    @query(DictCalls.contains)
     def contains(self, key: StoredKey) -> bool:
         """Return True if the key exists."""
         check_stored_key(key)
         return key in self._items
 
-    @query()
+    @query(DictCalls.count)
     def count(self, prefix: str) -> int:
         """Return the number of keys that have `prefix`."""
         return self._items.count_prefix(prefix) if check_prefix(prefix) else len(self._items)
 
-    @query()
+    @query(DictCalls.revision)
     def revision(self) -> int:
         """Return the revision of the last change."""
         return self.history.revision
 
-    @query(reads_clock=True)
-    def scan(self, clock_ms: float, prefix: str, start: StoredKey) -> list[Any]:
+    @clock_query(DictCalls.scan)
+    def scan(self, clock_ms: float, prefix: str, start: StoredKey) -> ScanPage[KeyRow]:
         """Return a page of rows, the start of the next page or None, and the revision."""
         check_stored_key(start)
         keys, following = self._items.read_page(check_prefix(prefix), start)
-        return [[self._read_row(key, clock_ms) for key in keys], following, self.history.revision]
+        rows = [row for key in keys if (row := self._read_row(key, clock_ms))]
+        return as_row((rows, following, self.history.revision))
 
-    @query()
-    def scan_keys(self, prefix: str, start: StoredKey) -> list[Any]:
+    @query(DictCalls.scan_keys)
+    def scan_keys(self, prefix: str, start: StoredKey) -> tuple[list[StoredKey], StoredKey | None]:
         """Return the keys of a page of `scan`, and the start of the next page or None."""
         check_stored_key(start)
-        return [*self._items.read_page(check_prefix(prefix), start)]
+        return as_row(self._items.read_page(check_prefix(prefix), start))
 
-    def _read_row(self, key: Any, clock_ms: float) -> list[Any] | None:
+    def _read_row(self, key: StoredKey, clock_ms: float) -> KeyRow | None:
         """Return a key with its record, and with the seconds that remain of its TTL or None."""
         if (stored := self._items.read(key)) is None:
             return None
@@ -188,11 +196,12 @@ class DictState(ObjectState):
         created = cells[_CREATED] & ~_PINNED
         header = HEADER.pack(*_REVISION.unpack_from(stored), created, _find_lease(cells))
         timer = Timer.from_cells(cells)
-        return [key, header + stored[_VALUE_START:], timer and timer.remaining_ms(clock_ms) / 1000]
+        seconds = timer.remaining_ms(clock_ms) / 1000 if timer else None
+        return as_row((key, header + stored[_VALUE_START:], seconds))
 
     # -- commands that write -----------------------------------------------------------------------
 
-    def _put_all(self, keys: list[Any], values: list[bytes]) -> list[int]:
+    def _put_all(self, keys: list[StoredKey], values: list[bytes]) -> list[int]:
         items, token_base = self._items, self._context.token_base
         if self._bytes_max is not None:  # a later write must not make room for an earlier one
             self._check_limits(0, items.memory_bytes + self._measure_puts(keys, values))
@@ -211,10 +220,10 @@ class DictState(ObjectState):
         self.history.record(("delete", [], keys, values), token_base, span=len(keys))
         return [*revisions]
 
-    @command(bulk=_put_all)
+    @command(DictCalls.put, bulk=_put_all)
     def put(
         self,
-        key: Any,
+        key: StoredKey,
         value: bytes,
         ttl_ms: int | None = None,
         lease: int | None = None,
@@ -227,21 +236,21 @@ class DictState(ObjectState):
         keeps_expiry = ttl_ms is None and lease is None
         return self._commit({key: value}, {} if keeps_expiry else {key: (ttl_ms, lease)})
 
-    @command()
-    def update(self, puts: dict[Any, bytes]) -> None:
+    @command(DictCalls.update)
+    def update(self, puts: dict[StoredKey, bytes]) -> None:
         """Set several keys in one revision, and keep their expiries."""
         self._charge_keys(len(puts))
         for key in _check_dict(puts):
             validate_key(key)
         self._commit(puts, {})
 
-    @command()
+    @command(DictCalls.transaction)
     def transaction(
         self,
-        required: dict[Any, int],
-        puts: dict[Any, bytes],
-        expiries: dict[Any, Expiry],
-        deletes: dict[Any, None],
+        required: dict[StoredKey, int],
+        puts: dict[StoredKey, bytes],
+        expiries: dict[StoredKey, Expiry],
+        deletes: dict[StoredKey, None],
     ) -> int | None:
         """Apply all changes in one revision and return it, or None if a requirement fails."""
         self._charge_keys(len(required) + len(puts) + len(deletes), len(expiries))
@@ -269,8 +278,10 @@ class DictState(ObjectState):
         }
         return self._commit(puts, remaining, [*filter(self._items.__contains__, deletes)])
 
-    @command()
-    def increment(self, key: Any, amount: int, ttl_ms: int | None, creates: bool) -> int | None:
+    @command(DictCalls.increment)
+    def increment(
+        self, key: StoredKey, amount: int, ttl_ms: int | None, creates: bool
+    ) -> int | None:
         """Add to an int and return the sum, or None if the key is missing and is not created."""
         validate_key(key)
         validate_number("amount", amount, -(2**63))
@@ -281,7 +292,7 @@ class DictState(ObjectState):
         self._commit({key: encode(amount)}, {} if ttl_ms is None else {key: (ttl_ms, None)})
         return amount
 
-    def _increment_existing(self, key: Any, amount: int) -> int:
+    def _increment_existing(self, key: StoredKey, amount: int) -> int:
         data = self._items.read(key, _VALUE_START, _VALUE_START + _INTEGER_BYTES_MAX)
         try:
             number = decode(data or b"")
@@ -294,8 +305,8 @@ class DictState(ObjectState):
 
     # -- commands that delete ----------------------------------------------------------------------
 
-    @command()
-    def delete(self, key: Any, revision: int | None = None) -> bool:
+    @command(DictCalls.delete)
+    def delete(self, key: StoredKey, revision: int | None = None) -> bool:
         """Delete a key, unless its revision differs from `revision`. Return True if it went."""
         validate_key(key)
         if key not in self._items or revision not in (None, self._revision_of(key)):
@@ -303,23 +314,23 @@ class DictState(ObjectState):
         self._commit({}, {}, [key])
         return True
 
-    @command()
-    def pop(self, key: Any) -> bytes | None:
+    @command(DictCalls.pop)
+    def pop(self, key: StoredKey) -> bytes | None:
         """Delete a key, and return its value or None."""
         validate_key(key)
         if (value := self._items.read(key, _VALUE_START)) is not None:
             self._commit({}, {}, [key])
         return value
 
-    @command()
+    @command(DictCalls.clear)
     def clear(self) -> int:
         """Delete all keys, and return their number."""
         count = len(self._items)
         self._discard_all()
         return count
 
-    @command()
-    def delete_prefix(self, prefix: str, start: str = "", until: int | None = None) -> list[Any]:
+    @command(DictCalls.delete_prefix)
+    def delete_prefix(self, prefix: str, start: str = "", until: int | None = None) -> Deleted:
         """Delete the next keys from `start` on, except those written after revision `until`.
 
         Return their number, and the `start` and `until` of the next step if there has to be one.
@@ -334,9 +345,10 @@ class DictState(ObjectState):
         doomed = [key for key, data in rows[:count] if _REVISION.unpack(data)[0] <= until]
         self._context.keys_swept += len(rows[:count])
         self._commit({}, {}, doomed)
-        return [len(doomed), [rows[count][0], until] if len(rows) > count else None]
+        rest = as_row((str(rows[count][0]), until)) if len(rows) > count else None
+        return as_row((len(doomed), rest))
 
-    @command()
+    @command(DictCalls.set_limits)
     def set_limits(self, keys_max: int | None, bytes_max: int | None, evicts: bool) -> bool:
         """Change the limits, and return True if no keys have to be evicted."""
         for name, limit in ("keys_max", keys_max), ("bytes_max", bytes_max):
@@ -346,7 +358,7 @@ class DictState(ObjectState):
         self._keys_max, self._bytes_max, self._evicts = keys_max, bytes_max, bool(evicts)
         return not evicts or max(self._find_excess(0, 0)) <= 0
 
-    @command()
+    @command(DictCalls.evict)
     def evict(self) -> bool:
         """Evict the next keys that exceed the limits. Return True if no more have to go."""
         if not self._evicts:
@@ -359,8 +371,8 @@ class DictState(ObjectState):
 
     # -- commands that keep keys -------------------------------------------------------------------
 
-    @command()
-    def use(self, keys: dict[Any, None]) -> None:
+    @command(DictCalls.use)
+    def use(self, keys: dict[StoredKey, None]) -> None:
         """Make keys the last to be evicted. That takes a revision, which has no events."""
         self._charge_keys(len(keys))
         for key in _check_dict(keys):
@@ -369,8 +381,8 @@ class DictState(ObjectState):
             self.history.record(("delete", [], [], []), self._context.token_base)
             self._promote(filter(self._items.__contains__, keys), self.history.revision)
 
-    @command()
-    def expire(self, key: Any, ttl_ms: int) -> bool:
+    @command(DictCalls.expire)
+    def expire(self, key: StoredKey, ttl_ms: int) -> bool:
         """Replace a key's TTL or lease with a TTL. Return False if the key is missing."""
         validate_key(key)
         validate_ttl(ttl_ms)
@@ -379,7 +391,7 @@ class DictState(ObjectState):
         self._commit({}, {key: (ttl_ms, None)})
         return True
 
-    def _promote(self, keys: Iterable[Any], revision: int) -> None:
+    def _promote(self, keys: Iterable[StoredKey], revision: int) -> None:
         for key in filterfalse(self._lease_of, keys) if self._leased.size_bytes else keys:
             self._items.write_cells(key, array("Q", (revision,)), _CREATED)
             self._generation_bytes += self._items.measure_stored(key)
@@ -405,18 +417,18 @@ class DictState(ObjectState):
             raise UsageError("a batch can delete only one prefix, or evict only once")
         return KEYS_PER_STEP_MAX
 
-    def _revision_of(self, key: Any) -> int:
+    def _revision_of(self, key: StoredKey) -> int:
         return int.from_bytes(self._items.read(key, 0, _VALUE_START) or b"", "little")
 
-    def _lease_of(self, key: Any) -> int:
+    def _lease_of(self, key: StoredKey) -> int:
         return _find_lease(self._items.read_cells(key))
 
     def _commit(
         self,
-        puts: Mapping[Any, bytes],
-        expiries: Mapping[Any, Expiry],
-        deletes: Sequence[Any] = (),
-        removal: Kind = "delete",
+        puts: Mapping[StoredKey, bytes],
+        expiries: Mapping[StoredKey, Expiry],
+        deletes: Sequence[StoredKey] = (),
+        removal: EventKind = "delete",
     ) -> int:
         """Write and delete keys in one revision, and return the revision of the object.
 
@@ -427,7 +439,7 @@ class DictState(ObjectState):
         for value in puts.values():
             if type(value) is not bytes:
                 raise UsageError(f"expected an encoded value, got {type(value).__name__}")
-        changed: Mapping[Any, object] = puts
+        changed: Mapping[StoredKey, object] = puts
         if expiries:
             self._validate_expiries(expiries)
             changed = {**puts, **expiries}
@@ -453,7 +465,7 @@ class DictState(ObjectState):
             history.record((removal, deletes, [*puts], [*puts.values()]), context.token_base)
         return revision
 
-    def _validate_expiries(self, expiries: Mapping[Any, Expiry]) -> None:
+    def _validate_expiries(self, expiries: Mapping[StoredKey, Expiry]) -> None:
         counts: dict[int, int] = {}
         for key, (ttl_ms, lease) in expiries.items():
             if lease is None:
@@ -468,14 +480,14 @@ class DictState(ObjectState):
             if counts[number] > KEYS_PER_STEP_MAX:
                 raise QuotaExceeded(f"too many keys on one lease (maximum {KEYS_PER_STEP_MAX})")
 
-    def _create(self, key: Any, value: bytes, revision: int) -> None:
+    def _create(self, key: StoredKey, value: bytes, revision: int) -> None:
         cells = array("Q", (UNSET, UNSET, UNSET, revision))
         self._items.insert(key, _REVISION.pack(revision) + value, cells)
 
-    def _discard(self, keys: Sequence[Any]) -> None:
+    def _discard(self, keys: Sequence[StoredKey]) -> None:
         cells, width = self._items.delete_many(keys), self._items.width
         self.timers.on_deleted(cells)
-        by_lease: dict[int, list[Any]] = {}
+        by_lease: dict[int, list[StoredKey]] = {}
         for index, key in enumerate(keys if self._leased.size_bytes else ()):
             if lease := _find_lease(cells[index * width : (index + 1) * width]):
                 by_lease.setdefault(lease, []).append(key)
@@ -498,7 +510,7 @@ class DictState(ObjectState):
 
     # -- expiry ------------------------------------------------------------------------------------
 
-    def _change_expiry(self, key: Any, ttl_ms: int | None, lease: int | None) -> None:
+    def _change_expiry(self, key: StoredKey, ttl_ms: int | None, lease: int | None) -> None:
         """Replace the timer or lease of a key that exists."""
         if self._leased.size_bytes and (old := self._lease_of(key)):
             if lease and self._claim_lease(lease) == old:
@@ -522,17 +534,17 @@ class DictState(ObjectState):
         data = self._lease_counts.read(lease)
         return 0 if data is None else int(decode_unchecked(data))
 
-    def _join_lease(self, lease: int, key: Any) -> None:
+    def _join_lease(self, lease: int, key: StoredKey) -> None:
         self._items.write_cells(key, array("Q", (UNSET, UNSET, lease)))
         self._toggle_pin(key)
         self._leased[_index_key(lease, key)] = b""
         self._lease_counts[lease] = encode(self._count_keys(lease) + 1)
 
-    def _toggle_pin(self, key: Any) -> None:
+    def _toggle_pin(self, key: StoredKey) -> None:
         created = self._items.read_cells(key)[_CREATED]
         self._items.write_cells(key, array("Q", (created ^ _PINNED,)), _CREATED)
 
-    def _leave_lease(self, lease: int, keys: list[Any]) -> None:
+    def _leave_lease(self, lease: int, keys: list[StoredKey]) -> None:
         self._leased.delete_many([_index_key(lease, key) for key in keys])
         if count := self._count_keys(lease) - len(keys):
             self._lease_counts[lease] = encode(count)
@@ -555,7 +567,7 @@ class DictState(ObjectState):
         self._commit({}, {}, keys, "expire")
         return min(len(keys), count_max)
 
-    def _on_due(self, due: list[tuple[Timer, Any]]) -> None:
+    def _on_due(self, due: list[tuple[Timer, StoredKey]]) -> None:
         keys, token_base = [], self._context.token_base
         for timer, key in due:
             if timer.serial <= token_base:  # a renewal may have been lost
@@ -567,8 +579,11 @@ class DictState(ObjectState):
     # -- quotas ------------------------------------------------------------------------------------
 
     def _make_room(
-        self, puts: Mapping[Any, bytes], expiries: Mapping[Any, Expiry], deletes: Sequence[Any]
-    ) -> list[Any]:
+        self,
+        puts: Mapping[StoredKey, bytes],
+        expiries: Mapping[StoredKey, Expiry],
+        deletes: Sequence[StoredKey],
+    ) -> list[StoredKey]:
         """Return the keys that have to be evicted for a change. Raises QuotaExceeded."""
         items, context, count_max = self._items, self._context, None
         replaced = [*deletes, *(key for key in puts if key in items)]
@@ -593,7 +608,7 @@ class DictState(ObjectState):
         return victims
 
     def _measure_unleased(
-        self, puts: Mapping[Any, bytes], expiries: Mapping[Any, Expiry]
+        self, puts: Mapping[StoredKey, bytes], expiries: Mapping[StoredKey, Expiry]
     ) -> tuple[int, int, int | None]:
         """Return the keys and bytes that a change subjects to the limits, and the most victims.
 
@@ -607,15 +622,15 @@ class DictState(ObjectState):
         count_max = max(KEYS_PER_COMMAND_MAX - self._context.keys_evicted, 0) if released else None
         return len(written) + len(released), size + self._measure_leased(released), count_max
 
-    def _measure_leased(self, *groups: Iterable[Any]) -> int:
+    def _measure_leased(self, *groups: Iterable[StoredKey]) -> int:
         """Return the share of some keys in `_leased_bytes`."""
         keys = {key for group in groups for key in group} if self._leased.size_bytes else ()
         return sum(map(self._items.measure_stored, filter(self._lease_of, keys)))
 
-    def _measure_puts(self, keys: Iterable[Any], values: Iterable[bytes]) -> int:
+    def _measure_puts(self, keys: Iterable[StoredKey], values: Iterable[bytes]) -> int:
         return sum(map(self._items.measure_entry, keys, [_VALUE_START + len(x) for x in values]))
 
-    def _measure_expiries(self, expiries: Mapping[Any, Expiry]) -> int:
+    def _measure_expiries(self, expiries: Mapping[StoredKey, Expiry]) -> int:
         """Return the lasting growth from expiries. Each key already has room for a timer."""
         has_ttl = any(ttl_ms not in (None, NO_EXPIRY) for ttl_ms, _ in expiries.values())
         leased = [key for key, (_, lease) in expiries.items() if lease and not self._lease_of(key)]
@@ -640,10 +655,10 @@ class DictState(ObjectState):
                 )
 
     def _choose_victims(
-        self, keys: int, size: int, spared: set[Any], count_max: int | None = None
-    ) -> list[Any]:
+        self, keys: int, size: int, spared: set[StoredKey], count_max: int | None = None
+    ) -> list[StoredKey]:
         """Return enough of the least recently used keys to free `keys` keys and `size` bytes."""
-        victims: list[Any] = []
+        victims: list[StoredKey] = []
         candidates = (key for key in self._items.list_ranked(_CREATED) if key not in spared)
         while (len(victims) < keys or size > 0) and len(victims) != count_max:
             victims.append(key := next(candidates))
@@ -652,7 +667,7 @@ class DictState(ObjectState):
 
     # -- the catalog's view ------------------------------------------------------------------------
 
-    def export(self) -> dict[Any, Any]:
+    def export(self) -> dict[object, object]:
         """Return the items as plain values. One that is malformed remains encoded."""
         return {
             decode_key_for_display(key): decode_for_display(record[_VALUE_START:])
@@ -705,12 +720,12 @@ def _index_key(lease: int, key: StoredKey) -> bytes:
     return encode(lease) + KeyTable.pack(key)
 
 
-def _show_key(key: StoredKey) -> Any:
+def _show_key(key: StoredKey) -> object:
     """Return a key for an error. A long one remains encoded, since every member would decode it."""
     return decode_key_for_display(key) if len(key) <= SMALL_BYTES else key
 
 
-def _check_dict(argument: dict[Any, Any]) -> dict[Any, Any]:
+def _check_dict(argument: dict[StoredKey, V]) -> dict[StoredKey, V]:
     if type(argument) is not dict:
         raise UsageError(f"expected a dict, got {type(argument).__name__}")
     return argument
@@ -725,9 +740,9 @@ class EventGroup(NamedTuple):
     first: int
     last: int
     size: int
-    removal: Kind
-    removed: list[Any]
-    keys: list[Any]
+    removal: EventKind
+    removed: list[StoredKey]
+    keys: list[StoredKey]
     values: list[bytes]
 
     def list_events(self) -> list[RawEvent]:
@@ -839,11 +854,11 @@ class _Groups(Collection):
     def __len__(self) -> int:
         return len(self.items)
 
-    def snapshot(self, *labels: Any) -> Iterator[bytes]:
+    def snapshot(self, *labels: object) -> Iterator[bytes]:
         items = self.items[:]
         sized = zip(accumulate(map(len, items)), items, strict=True)
         runs = groupby(sized, lambda each: each[0] // IMAGE_RECORD_BYTES)
         return (encode([*labels, [group for _, group in run]]) for _, run in runs)
 
-    def load(self, entries: list[bytes], *fields: Any) -> None:
+    def load(self, entries: list[bytes], *fields: object) -> None:
         self.items += entries

@@ -24,7 +24,7 @@ from heapq import merge, nsmallest
 from itertools import chain, groupby, islice, takewhile
 from operator import itemgetter
 from struct import Struct, calcsize
-from typing import Any, Final, NamedTuple, Self
+from typing import Final, NamedTuple, Self
 
 from unisono._base.errors import QuotaExceeded, UsageError
 from unisono.store import limits
@@ -32,6 +32,7 @@ from unisono.store.state.commands import ObjectState, command, query
 from unisono.store.state.leases import LeaseTable
 from unisono.store.state.tables import NUMBER_BYTES, KeyTable, NumberTable, SortedList
 from unisono.store.state.timers import DUE, TIMER_COLUMNS, Timer, Timers
+from unisono.store.wire.calls import JobPage, JobRow, QueueCalls, as_row
 from unisono.store.wire.keys import (
     StoredKey,
     decode_key_for_display,
@@ -233,8 +234,8 @@ class QueueState(ObjectState):
     """A `Queue` as the members see it. The values of its jobs are encoded."""
 
     __slots__ = ("indexes",)
-    kind = "Queue"
-    timers: Timers
+    kind = QueueCalls.kind
+    timers: Timers[int]
 
     def __init__(self, leases: LeaseTable, floor: int) -> None:
         super().__init__(leases, floor)
@@ -309,7 +310,7 @@ class QueueState(ObjectState):
         times = [self._row(self.indexes.find_job(next(lane))).due_at for lane in lanes]
         return JobCounts(ready, delayed, reserved, dead, min(times, default=None))
 
-    def export(self) -> Iterator[Any]:
+    def export(self) -> Iterator[dict[str, object]]:
         """Return the ID, state, attempt, last error, value and any key of each job."""
         for job, data, attempt, error in map(self.describe, self._items):
             yield {
@@ -363,13 +364,13 @@ class QueueState(ObjectState):
 
     # -- queries -----------------------------------------------------------------------------------
 
-    @query()
+    @query(QueueCalls.count)
     def count(self, reserved: bool = True) -> int:
         """Return the number of jobs that have not failed, with or without the reserved ones."""
         counts = self.indexes.counts
         return len(self._items) - counts[FAILED] - (0 if reserved else counts[RESERVED])
 
-    @query()
+    @query(QueueCalls.value)
     def value(self, lease: int, ticket: int) -> bytes | None:
         """Return the value of a reserved job, or None if the reservation has ended."""
         validate_number("lease", lease, 0)
@@ -377,31 +378,31 @@ class QueueState(ObjectState):
         job = self.indexes.tickets.get(lease, {}).get(ticket)
         return None if job is None else self._items[job]
 
-    @query()
-    def waiting(self, start: int) -> list[Any]:
+    @query(QueueCalls.waiting)
+    def waiting(self, start: int) -> JobPage:
         """Return some ready or delayed jobs, and the `start` of the next page or None."""
         return self._read_page(start, READY, DELAYED)
 
-    @query()
-    def reserved(self, start: int) -> list[Any]:
+    @query(QueueCalls.reserved)
+    def reserved(self, start: int) -> JobPage:
         """Return some reserved jobs, and the `start` of the next page or None."""
         return self._read_page(start, RESERVED)
 
-    @query()
-    def failed(self, start: int) -> list[Any]:
+    @query(QueueCalls.failed)
+    def failed(self, start: int) -> JobPage:
         """Return some failed jobs, and the `start` of the next page or None."""
         return self._read_page(start, FAILED)
 
-    def _read_page(self, start: int, *states: int) -> list[Any]:
+    def _read_page(self, start: int, *states: int) -> JobPage:
         validate_number("start", start, 0)
         lanes = [lane for state in states for lane in self.indexes.list_lanes(state, start)]
-        entries, rows, size = merge(*lanes), [], 0
+        entries, rows, size = merge(*lanes), list[JobRow](), 0
         jobs = map(self.indexes.find_job, entries)
         for row in map(self.describe, islice(jobs, limits.JOB_PAGE_ROWS)):
             rows.append(row)
             if (size := size + len(row[1])) >= limits.JOB_PAGE_BYTES:
                 break
-        return [rows, next(entries, None)]
+        return as_row((rows, next(entries, None)))
 
     # -- producers ---------------------------------------------------------------------------------
 
@@ -460,14 +461,14 @@ class QueueState(ObjectState):
             raise UsageError("the jobs have different options")
         return self._enqueue(values, *(each[0] for each in options))
 
-    @command(bulk=_put_all)
+    @command(QueueCalls.put, bulk=_put_all)
     def put(
         self, value: bytes, delay_ms: int, attempts: int, backoff_ms: int, priority: int = 0
     ) -> int:
         """Add a job, and return its ID."""
         return self._enqueue([value], delay_ms, attempts, backoff_ms, priority)[0]
 
-    @command()
+    @command(QueueCalls.follow_up)
     def follow_up(
         self, value: bytes, delay_ms: int, attempts: int, backoff_ms: int, priority: int
     ) -> int:
@@ -476,16 +477,16 @@ class QueueState(ObjectState):
 
     def _enqueue_with_key(
         self, key: StoredKey, value: bytes, *options: int, is_limited: bool
-    ) -> list[Any]:
+    ) -> tuple[int, bool]:
         validate_key(key)
         if holder := self._key_holders.read(key):  # this needs no room, so no limit applies
-            return [NumberTable.unpack(holder), False]
+            return as_row((NumberTable.unpack(holder), False))
         packed = KeyTable.pack(key)
         (job,) = self._enqueue([value], *options, is_limited=is_limited, key_bytes=len(packed))
         self._keys[job], self._key_holders[key] = packed, NumberTable.pack(job)
-        return [job, True]
+        return as_row((job, True))
 
-    @command(level=5)
+    @command(QueueCalls.put_with_key)
     def put_with_key(
         self,
         key: StoredKey,
@@ -494,12 +495,12 @@ class QueueState(ObjectState):
         attempts: int,
         backoff_ms: int,
         priority: int,
-    ) -> list[Any]:
+    ) -> tuple[int, bool]:
         """Add a job unless one holds `key`. Return the holder's ID, and whether it is new."""
         options = delay_ms, attempts, backoff_ms, priority
         return self._enqueue_with_key(key, value, *options, is_limited=True)
 
-    @command(level=5)
+    @command(QueueCalls.follow_up_with_key)
     def follow_up_with_key(
         self,
         key: StoredKey,
@@ -508,12 +509,12 @@ class QueueState(ObjectState):
         attempts: int,
         backoff_ms: int,
         priority: int,
-    ) -> list[Any]:
+    ) -> tuple[int, bool]:
         """Act like `put_with_key`, with the exemptions of `follow_up`."""
         options = delay_ms, attempts, backoff_ms, priority
         return self._enqueue_with_key(key, value, *options, is_limited=False)
 
-    @command()
+    @command(QueueCalls.set_limits)
     def set_limits(self, jobs_max: int | None, bytes_max: int | None) -> None:
         """Change the limits that apply to new jobs."""
         for name, limit in ("jobs_max", jobs_max), ("bytes_max", bytes_max):
@@ -522,7 +523,7 @@ class QueueState(ObjectState):
         self._require_room(self._context.creation_bytes)
         self._jobs_max, self._bytes_max = jobs_max, bytes_max
 
-    @command()
+    @command(QueueCalls.retry)
     def retry(self, job: int) -> bool:
         """Make a failed job ready again. Return False if there is none, or its key is held."""
         validate_number("the job's ID", job, 0)
@@ -548,7 +549,7 @@ class QueueState(ObjectState):
         self.leases.detach(lease)
         return [True] * len(jobs)
 
-    @command(bulk=_discard_all)
+    @command(QueueCalls.discard, bulk=_discard_all)
     def discard(self, job: int) -> bool:
         """Delete a job in any state. Return False if there is none.
 
@@ -561,8 +562,8 @@ class QueueState(ObjectState):
         self._move(job, self._row(job), None)
         return True
 
-    @command()
-    def purge(self, has_failed: bool, last: int | None) -> list[Any]:
+    @command(QueueCalls.purge)
+    def purge(self, has_failed: bool, last: int | None) -> tuple[int, int | None]:
         """Delete some failed jobs, or else some that are ready or delayed, up to the ID `last`.
 
         Return their number, and the `last` for the next step, or None if no job is left. Without
@@ -579,7 +580,7 @@ class QueueState(ObjectState):
         self._context.keys_swept += len(jobs)
         for job in jobs:
             self._move(job, self._row(job), None)
-        return [len(jobs), last if has_more else None]
+        return as_row((len(jobs), last if has_more else None))
 
     # -- consumers ---------------------------------------------------------------------------------
 
@@ -587,7 +588,9 @@ class QueueState(ObjectState):
         validate_number("ticket", ticket, 0)
         return self.indexes.tickets.get(self._context.lease, {}).get(ticket, 0)
 
-    def _reserve(self, tickets: list[int], deadline_ms: int | None, is_running: bool) -> list[Any]:
+    def _reserve(
+        self, tickets: list[int], deadline_ms: int | None, is_running: bool
+    ) -> list[JobRow]:
         """Reserve a job for as many of the tickets as possible."""
         _validate_numbers("ticket", tickets)
         if deadline_ms is not None:
@@ -600,7 +603,9 @@ class QueueState(ObjectState):
             raise QuotaExceeded(f"too many jobs reserved by one connection (maximum {limit})")
         return self._hand_out(tickets, deadline_ms, is_running) if tickets else []
 
-    def _hand_out(self, tickets: list[int], deadline_ms: int | None, is_running: bool) -> list[Any]:
+    def _hand_out(
+        self, tickets: list[int], deadline_ms: int | None, is_running: bool
+    ) -> list[JobRow]:
         """Reserve ready jobs, and return what `describe` does, with None for a large value."""
         self.leases.attach(lease := self._context.lease)
         jobs = self.indexes.add_tickets(lease, tickets)
@@ -612,31 +617,31 @@ class QueueState(ObjectState):
             pack, error, attempt, text = templates[data]
             rows.append(pack(ticket) + error)
             is_small = len(value) <= limits.JOB_INLINE_BYTES_MAX
-            results.append([job, value if is_small else None, attempt, text])
+            results.append(as_row((job, value if is_small else None, attempt, text)))
         self._rows.replace_many(jobs, rows)
         if deadline_ms is not None:
             self.timers.add_many(jobs, deadline_ms, self._context.token_base)
         return results
 
-    def _reserve_all(self, tickets: list[int], deadlines: list[int | None]) -> list[Any]:
+    def _reserve_all(self, tickets: list[int], deadlines: list[int | None]) -> list[JobRow | None]:
         if len({*map(type, deadlines)}) > 1 or deadlines.count(deadlines[0]) < len(deadlines):
             raise UsageError("the reservations have different deadlines")
         results = self._reserve(tickets, deadlines[0], is_running=True)
         return results + [None] * (len(tickets) - len(results))
 
-    @command(bulk=_reserve_all)
-    def reserve(self, ticket: int, deadline_ms: int | None) -> list[Any] | None:
+    @command(QueueCalls.reserve, bulk=_reserve_all)
+    def reserve(self, ticket: int, deadline_ms: int | None) -> JobRow | None:
         """Reserve the next ready job to run it now, or return None if there is none."""
         return next(iter(self._reserve([ticket], deadline_ms, is_running=True)), None)
 
-    @command()
-    def take(self, tickets: list[int], deadline_ms: int | None) -> list[Any]:
+    @command(QueueCalls.take)
+    def take(self, tickets: list[int], deadline_ms: int | None) -> list[JobRow]:
         """Reserve up to one job for each ticket. The caller may hold them for later."""
         if type(tickets) is not list or len(tickets) > limits.JOBS_PER_STEP_MAX:
             raise UsageError(f"expected a list of up to {limits.JOBS_PER_STEP_MAX} tickets")
         return self._reserve(tickets, deadline_ms, is_running=False)
 
-    @command()
+    @command(QueueCalls.release)
     def release(
         self, ticket: int, delay_ms: int = 0, error: bytes = b"", keeps_place: bool = True
     ) -> None:
@@ -648,14 +653,14 @@ class QueueState(ObjectState):
             new = row._replace(attempt=row.attempt - 1, error=error or row.error)
             (self._requeue if keeps_place else self._send_back)(job, row, new, delay_ms)
 
-    @command()
+    @command(QueueCalls.fail)
     def fail(self, ticket: int, error: bytes, is_interrupted: bool) -> None:
         """End the current attempt of a reserved job with an error."""
         error = self._trim_error(error)
         if job := self._find_reserved(ticket):
             (self._interrupt if is_interrupted else self._end_attempt)(job, error)
 
-    @command()
+    @command(QueueCalls.postpone)
     def postpone(self, ticket: int, error: bytes) -> None:
         """End an attempt that has failed through no fault of its job, and allow one more instead.
 
@@ -696,7 +701,7 @@ class QueueState(ObjectState):
 
     # -- timers and leases -------------------------------------------------------------------------
 
-    def _on_due(self, due: list[tuple[Timer, Any]]) -> None:
+    def _on_due(self, due: list[tuple[Timer, int]]) -> None:
         """Handle the timers. They have no renewals to lose, so a restore does not restart them."""
         for _, job in due:
             if (row := self._row(job)).state == RESERVED:

@@ -9,27 +9,22 @@ one sorted list of names.
 
 from bisect import bisect_left, insort
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from itertools import islice
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from msgspec import Struct, msgpack
 
 from unisono._base.errors import QuotaExceeded, UsageError
 from unisono.replication.protocol.log import ViewRecord
 from unisono.store import limits
+from unisono.store.state.commands import table_command
 from unisono.store.state.effects import Effect, Wake
 from unisono.store.state.lease_records import LeaseRecord
 from unisono.store.state.leases import LOCK_TABLE, LeaseTable
+from unisono.store.wire.calls import LockCalls
 
-KIND: Final = "locks"
-SIGNATURES: Final[dict[str, tuple[type, ...]]] = {
-    "enter": (int, int, bool, bytes, bool),  # number, permits, is_shared, value, waits
-    "arrive": (int, int),  # number, parties
-    "leave": (int,),  # number
-    "break": (bool,),  # is_forced
-}
-"""The arguments of the commands. They are stored in the log, so their layout is fixed."""
+KIND: Final = LockCalls.kind
 TICKET_BYTES: Final = 400
 """The approximate memory that a ticket occupies besides its name and value."""
 ROWS_PER_RECORD: Final = 64
@@ -133,24 +128,6 @@ class LockTable:
 
     # -- commands ----------------------------------------------------------------------------------
 
-    def execute(
-        self, session: LeaseRecord, name: bytes, command: str, arguments: Sequence[Any]
-    ) -> int | None:
-        """Execute a client's command. One that raises has changed nothing."""
-        if tuple(map(type, arguments)) != SIGNATURES.get(command) or not 0 <= arguments[0] < 2**63:
-            raise UsageError(f"malformed lock command {command!r:.40}")
-        if command == "break":
-            return self._break(name, is_forced=arguments[0])
-        key = session.id, arguments[0]
-        if command == "leave":
-            self._leave(key)
-            return None
-        ticket = Ticket(key, session.process, name, *arguments[1:4])
-        self._check_new(ticket)
-        if command == "arrive":
-            return self._arrive(ticket)
-        return self._enter(ticket, session.seconds, waits=arguments[4])
-
     def _check_new(self, ticket: Ticket) -> None:
         """Validate a ticket and apply the quota, half of which is kept for modest clients."""
         if ticket.key in self.tickets:
@@ -167,8 +144,20 @@ class LockTable:
         if own > limits.REMOTE_LOCK_BYTES_MAX or self.size_bytes + ticket.size > total_max:
             raise QuotaExceeded("no room for more lock requests of this client: release some")
 
-    def _enter(self, ticket: Ticket, seconds: float, *, waits: bool) -> int | None:
+    @table_command(LockCalls.enter)
+    def _enter(
+        self,
+        session: LeaseRecord,
+        name: bytes,
+        number: int,
+        permits: int,
+        is_shared: bool,
+        value: bytes,
+        waits: bool,
+    ) -> int | None:
         """Return the fencing token, 0 if the ticket is queued, or None if it would have to be."""
+        ticket = Ticket((session.id, number), session.process, name, permits, is_shared, value)
+        self._check_new(ticket)
         queue, counters = self.queues.get(ticket.name), self.counters
         if queue is not None:
             _check_agreement(ticket, "permits", queue.permits)
@@ -176,13 +165,15 @@ class LockTable:
         if not waits and (is_busy or counters.delayed_at):
             return None
         self._leases.attach(ticket.key[0], LOCK_TABLE)
-        counters.seconds_max = max(counters.seconds_max, seconds)
+        counters.seconds_max = max(counters.seconds_max, session.seconds)
         self._add(ticket)
         self._grant(ticket.name)
         return ticket.token
 
-    def _arrive(self, ticket: Ticket) -> bool:
-        """Add a party, and return True if that has opened its barrier."""
+    @table_command(LockCalls.arrive)
+    def _arrive(self, session: LeaseRecord, name: bytes, number: int, count: int) -> bool:
+        """Add one of `count` parties, and return True if that has opened its barrier."""
+        self._check_new(ticket := Ticket((session.id, number), session.process, name, count))
         if waiting := self._barriers.get(ticket.name):
             _check_agreement(ticket, "parties", next(iter(waiting)).permits)
         self._leases.attach(ticket.key[0], LOCK_TABLE)
@@ -196,13 +187,16 @@ class LockTable:
         self._remove([*parties])
         return True
 
-    def _leave(self, key: Key) -> None:
-        self._leases.withdraw(key[0], KIND, key[1])
+    @table_command(LockCalls.leave)
+    def _leave(self, session: LeaseRecord, _name: bytes, number: int) -> None:
+        key = session.id, number
+        self._leases.withdraw(session.id, KIND, number)
         self.passed.pop(key, None)
         if ticket := self.tickets.get(key):
             self._remove([ticket])
 
-    def _break(self, name: bytes, *, is_forced: bool) -> bool:
+    @table_command(LockCalls.break_)
+    def _break(self, _session: LeaseRecord, name: bytes, is_forced: bool) -> bool:
         if self._broken_at == self._leases.index:  # a batch must not multiply the work
             raise UsageError("a write may break only one lock")
         self._broken_at = self._leases.index

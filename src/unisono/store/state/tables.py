@@ -27,7 +27,7 @@ from heapq import heappop, heappush
 from itertools import chain, islice, takewhile
 from operator import add, attrgetter, methodcaller
 from struct import Struct as Layout
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, TypeVar
 
 from msgspec import Struct
 
@@ -36,6 +36,8 @@ from unisono.store.state.heap import Blocks, new_block
 from unisono.store.state.tracked_values import Collection, Journal
 from unisono.store.wire.keys import StoredKey
 from unisono.store.wire.plain_values import encode
+
+K = TypeVar("K")
 
 PAGE_ENTRIES_MAX: Final = 128
 BLOCK_ITEMS_MAX: Final = 1_024
@@ -84,7 +86,7 @@ class _Ranking:
             self.order.add((minimum, bound))
 
 
-class Table(Collection, Mapping[Any, bytes]):
+class Table(Collection, Mapping[K, bytes]):
     """A sorted map to bytes, whose changes are journalled. A subclass encodes the keys."""
 
     def __init__(self, journal: Journal, columns: int = 0, ranked: tuple[int, ...] = ()) -> None:
@@ -107,26 +109,26 @@ class Table(Collection, Mapping[Any, bytes]):
 
     @staticmethod
     @abstractmethod
-    def pack(key: Any, /) -> bytes:
+    def pack(key: K, /) -> bytes:
         """Return the head for a key."""
 
     @staticmethod
     @abstractmethod
-    def unpack(entry: bytes, /) -> Any:
+    def unpack(entry: bytes, /) -> K:
         """Return the key of an entry or a head."""
 
-    def measure_entry(self, key: Any, value_bytes: int = 0) -> int:
+    def measure_entry(self, key: K, value_bytes: int = 0) -> int:
         """Return what an entry adds to `memory_bytes`."""
         return len(self.pack(key)) + value_bytes + self.overhead_bytes
 
-    def measure_stored(self, key: Any) -> int:
+    def measure_stored(self, key: K) -> int:
         """Return what the entry of a key adds to `memory_bytes`, or 0 if there is none."""
         entry = self._locate(key)[3]
         return 0 if entry is None else len(entry) + self.overhead_bytes
 
     # -- reading -----------------------------------------------------------------------------------
 
-    def _locate(self, key: Any) -> _Place:
+    def _locate(self, key: K) -> _Place:
         """Search for a key. The last result is kept, since a command uses a key several times."""
         if key is self._last_key:
             return self._last_place
@@ -139,7 +141,7 @@ class Table(Collection, Mapping[Any, bytes]):
         self._last_place = place = head, number, index, entry
         return place
 
-    def _find_runs(self, keys: Sequence[Any]) -> Iterator[tuple[int, int, int]]:
+    def _find_runs(self, keys: Sequence[K]) -> Iterator[tuple[int, int, int]]:
         """Yield the page and the range of indexes of each run of adjacent keys. Raises KeyError."""
         done = 0
         while done < len(keys):
@@ -155,18 +157,18 @@ class Table(Collection, Mapping[Any, bytes]):
     def __len__(self) -> int:
         return self._count
 
-    def __iter__(self) -> Iterator[Any]:
+    def __iter__(self) -> Iterator[K]:
         return map(self.unpack, self._list_entries(b""))
 
     def __contains__(self, key: Any) -> bool:
         return self._locate(key)[3] is not None
 
-    def __getitem__(self, key: Any) -> bytes:
+    def __getitem__(self, key: K) -> bytes:
         if (value := self.read(key)) is None:
             raise KeyError(key)
         return value
 
-    def read(self, key: Any, start: int = 0, end: int | None = None) -> bytes | None:
+    def read(self, key: K, start: int = 0, end: int | None = None) -> bytes | None:
         """Return a slice of a key's value without copying the rest, or None if it is missing."""
         head, _, _, entry = self._locate(key)
         return entry and entry[len(head) + start : end and len(head) + end]
@@ -179,11 +181,11 @@ class Table(Collection, Mapping[Any, bytes]):
 
     # -- writing -----------------------------------------------------------------------------------
 
-    def __setitem__(self, key: Any, value: bytes) -> None:
+    def __setitem__(self, key: K, value: bytes) -> None:
         if not self.overwrite(key, value):
             self.insert(key, value, self._unset)
 
-    def overwrite(self, key: Any, value: bytes) -> bool:
+    def overwrite(self, key: K, value: bytes) -> bool:
         """Replace the value of a key, and keep its columns. Return False if it is missing."""
         head, number, index, old = self._locate(key)
         if old is None:
@@ -196,7 +198,7 @@ class Table(Collection, Mapping[Any, bytes]):
             self._resize(number, len(entry) - len(old))
         return True
 
-    def insert(self, key: Any, value: bytes, cells: Cells) -> None:
+    def insert(self, key: K, value: bytes, cells: Cells) -> None:
         """Add a key that is missing."""
         head, number, index, _ = self._locate(key)
         self._journal.undo.append((Table.__delitem__, self, key))
@@ -208,13 +210,13 @@ class Table(Collection, Mapping[Any, bytes]):
         self._note_cells(number, cells)
         self._resize(number, len(entry))
 
-    def __delitem__(self, key: Any) -> None:
+    def __delitem__(self, key: K) -> None:
         _, number, index, entry = self._locate(key)
         if entry is None:
             raise KeyError(key)
         self._remove(number, index, index + 1)
 
-    def delete_many(self, keys: Sequence[Any]) -> Cells:
+    def delete_many(self, keys: Sequence[K]) -> Cells:
         """Remove keys that exist, and return their columns. Adjacent keys go in one step."""
         cells = array("Q")
         for run in self._find_runs(keys):
@@ -293,13 +295,13 @@ class Table(Collection, Mapping[Any, bytes]):
 
     # -- columns -----------------------------------------------------------------------------------
 
-    def read_cells(self, key: Any) -> Cells:
+    def read_cells(self, key: K) -> Cells:
         """Return a copy of the columns of a key. A missing key's are unset."""
         _, number, index, entry = self._locate(key)
         start = index * self.width
         return self._pages[number].cells[start : start + self.width] if entry else self._unset[:]
 
-    def write_cells(self, key: Any, cells: Cells, column: int = 0) -> None:
+    def write_cells(self, key: K, cells: Cells, column: int = 0) -> None:
         """Set columns of a key, starting at a ranked one. No other ranked column may change."""
         _, number, index, entry = self._locate(key)
         if entry is None:
@@ -313,7 +315,7 @@ class Table(Collection, Mapping[Any, bytes]):
             if min(old[0], cells[0]) <= self._rankings[column].minima.get(bound, UNSET):
                 self._mark_stale(column, bound)
 
-    def replace_cells(self, keys: Sequence[Any], cells: Cells) -> None:
+    def replace_cells(self, keys: Sequence[K], cells: Cells) -> None:
         """Set all columns of keys that exist. Adjacent keys take one step."""
         done, width = 0, self.width
         for number, start, end in self._find_runs(keys):
@@ -351,7 +353,7 @@ class Table(Collection, Mapping[Any, bytes]):
         """Return the lowest value of a ranked column, or UNSET."""
         return next(self._rank_pages(column), (UNSET,))[0]
 
-    def list_at_most(self, column: int, highest: int) -> Iterator[tuple[Cells, Any]]:
+    def list_at_most(self, column: int, highest: int) -> Iterator[tuple[Cells, K]]:
         """Iterate over the cells and keys up to a value of a ranked column, a page at a time.
 
         The page with the lowest value comes first. This is several times faster than `list_ranked`.
@@ -364,7 +366,7 @@ class Table(Collection, Mapping[Any, bytes]):
                     start = index * width
                     yield page.cells[start : start + width], self.unpack(page.entries[index])
 
-    def list_ranked(self, column: int) -> Iterator[Any]:
+    def list_ranked(self, column: int) -> Iterator[K]:
         """Iterate over the keys by a ranked column, and then by key. The table must not change."""
         opened: list[tuple[int, bytes, list[int], list[bytes]]] = []
         pages, end = self._rank_pages(column), (UNSET, b"")
@@ -384,7 +386,7 @@ class Table(Collection, Mapping[Any, bytes]):
 
     # -- images ------------------------------------------------------------------------------------
 
-    def snapshot(self, *labels: Any) -> Iterator[bytes]:
+    def snapshot(self, *labels: object) -> Iterator[bytes]:
         """Return a record for each page as of this call, which copies only the list of pages."""
         self._epoch += 1
         return _stream_pages(labels, self._bounds[::-1], Blocks(reversed(self._pages)))
@@ -421,7 +423,7 @@ class Table(Collection, Mapping[Any, bytes]):
 
 
 def _stream_pages(
-    labels: tuple[Any, ...], bounds: list[bytes], pages: list[_Leaf]
+    labels: tuple[object, ...], bounds: list[bytes], pages: list[_Leaf]
 ) -> Iterator[bytes]:
     """Encode a stack of pages, and let go of each, since the table may have replaced it."""
     while pages:
@@ -436,7 +438,7 @@ def _swap_if_big_endian(cells: Cells) -> Cells:
     return cells
 
 
-class KeyTable(Table):
+class KeyTable(Table[StoredKey]):
     """A table of stored keys: first the strings, then the encodings of all others."""
 
     @staticmethod
@@ -458,7 +460,9 @@ class KeyTable(Table):
             data = data.replace(b"\1\1", b"\0").replace(b"\1\2", b"\1")
         return data[1:] if data >= _AFTER_STRINGS else data.decode("utf-8", "surrogatepass")
 
-    def scan_items(self, prefix: str, start: str, bytes_max: int) -> Iterator[tuple[Any, bytes]]:
+    def scan_items(
+        self, prefix: str, start: str, bytes_max: int
+    ) -> Iterator[tuple[StoredKey, bytes]]:
         """Iterate like `scan`, over the keys and the first bytes of their values."""
         for entry in self._scan_entries(prefix, start):
             offset = entry.index(0) + 1
@@ -473,9 +477,9 @@ class KeyTable(Table):
         """Iterate over the keys from `start` on that have `prefix`. All have the empty string."""
         return map(self.unpack, self._scan_entries(prefix, start))
 
-    def read_page(self, prefix: str, start: StoredKey) -> tuple[list[Any], Any]:
+    def read_page(self, prefix: str, start: StoredKey) -> tuple[list[StoredKey], StoredKey | None]:
         """Return the first keys of a `scan` that fill a reply, and the next key or None."""
-        keys, size = list[Any](), 0
+        keys, size = list[StoredKey](), 0
         for entry in self._scan_entries(prefix, start):
             if size >= KEY_PAGE_BYTES or len(keys) == KEYS_PER_PAGE_MAX:
                 return keys, self.unpack(entry)
@@ -492,7 +496,7 @@ class KeyTable(Table):
         return whole + bisect_left(pages[last].entries, high) - start
 
 
-class NumberTable(Table):
+class NumberTable(Table[int]):
     """A table of unsigned 64-bit keys, which are mostly consecutive."""
 
     pack = staticmethod(_NUMBER.pack)

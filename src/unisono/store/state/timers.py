@@ -12,11 +12,11 @@ read its clock. A timer therefore starts after its command was sent, and cannot 
 from array import array
 from collections.abc import Sequence
 from itertools import islice, takewhile
-from typing import Any, Final, NamedTuple, Self
+from typing import Final, Generic, NamedTuple, Self
 
 from unisono.store.limits import CLOCK_BYTES, TIMERS_PER_STEP_MAX
 from unisono.store.state.operations import Tick
-from unisono.store.state.tables import UNSET, NumberTable, Table
+from unisono.store.state.tables import UNSET, K, NumberTable, Table
 from unisono.store.state.tracked_values import Journal, Tracked
 
 DUE, SERIAL, _TTL = range(3)
@@ -51,7 +51,7 @@ class Timer(NamedTuple):
         return min(self.ttl_ms, max(0, self.due_ms - _find_margin_ms(self.ttl_ms) - clock_ms))
 
 
-class Timers(Tracked):
+class Timers(Tracked, Generic[K]):
     """An object's logical clock, and at most one timer for each of its keys.
 
     A timer is stored in the first columns of its key, in the table of its object.
@@ -59,7 +59,7 @@ class Timers(Tracked):
 
     __slots__ = ("_table",)
 
-    def __init__(self, journal: Journal, floor: int, table: Table) -> None:
+    def __init__(self, journal: Journal, floor: int, table: Table[K]) -> None:
         super().__init__(journal)
         self._table = table
         self._unstarted = NumberTable(journal)
@@ -80,7 +80,7 @@ class Timers(Tracked):
         """Return the approximate memory of the clock and of the timers that wait for a tick."""
         return CLOCK_BYTES + self._unstarted.memory_bytes if self.count else 0
 
-    def find(self, key: Any) -> Timer | None:
+    def find(self, key: K) -> Timer | None:
         """Return the timer of a key, if it has one."""
         return Timer.from_cells(self._table.read_cells(key))
 
@@ -99,7 +99,7 @@ class Timers(Tracked):
         """Whether the last tick has left timers to start or to handle."""
         return self.first_unstarted <= self.serial_seen or self.first_due_ms <= self.clock_ms
 
-    def set(self, key: Any, ttl_ms: int | None, token_base: int) -> None:
+    def set(self, key: K, ttl_ms: int | None, token_base: int) -> None:
         """Replace the timer of `key` with an unstarted one, or cancel it if `ttl_ms` is None.
 
         The command must not fail afterwards, since the counters have no undo records.
@@ -117,7 +117,7 @@ class Timers(Tracked):
         elif had_timer:
             self._table.write_cells(key, _NO_TIMER)
 
-    def add_many(self, keys: list[Any], ttl_ms: int, token_base: int) -> None:
+    def add_many(self, keys: list[K], ttl_ms: int, token_base: int) -> None:
         """Give an unstarted timer to keys that have none, in a table without further columns."""
         first = max(self.serial, token_base) + 1
         serials = [*range(first, first + len(keys))]
@@ -136,11 +136,11 @@ class Timers(Tracked):
             self._unstarted.delete_many([each for each, due in timers.items() if due == UNSET])
             self.count -= len(timers)
 
-    def reset(self, table: Table) -> None:
+    def reset(self, table: Table[K]) -> None:
         """Cancel all timers in constant time, and continue with an empty table."""
         self._table, self._unstarted, self.count = table, NumberTable(self._journal), 0
 
-    def advance(self, tick: Tick, member: str, tick_id: int) -> list[tuple[Timer, Any]]:
+    def advance(self, tick: Tick, member: str, tick_id: int) -> list[tuple[Timer, K]]:
         """Execute a tick, and return one step's worth of the timers that are due, with their keys.
 
         A tick that another one has overtaken leaves the clock alone, or the same time would count

@@ -49,7 +49,7 @@ class Collection:
         """Return the number of items."""
 
     @abstractmethod
-    def snapshot(self, *labels: Any) -> Iterator[bytes]:
+    def snapshot(self, *labels: object) -> Iterator[bytes]:
         """Return the contents as of this call, as encoded lists `[*labels, entries, *fields]`."""
 
     @abstractmethod
@@ -68,6 +68,7 @@ class Tracked:
     _local_names: ClassVar[frozenset[str]] = frozenset({"_journal"})
 
     def __init_subclass__(cls) -> None:
+        super().__init_subclass__()
         cls._local_names |= {*vars(cls).get("__slots__", ())}
 
     def __init__(self, journal: Journal) -> None:
@@ -75,7 +76,7 @@ class Tracked:
 
     if not TYPE_CHECKING:  # a type checker would accept any attribute
 
-        def __setattr__(self, name: str, value: Any) -> None:
+        def __setattr__(self, name: str, value: object) -> None:
             fields = self.__dict__
             if name in fields:
                 self._journal.undo.append((fields.__setitem__, name, fields[name]))

@@ -35,6 +35,7 @@ from unisono.store.limits import (
     RESULT_BYTES_MAX,
     STRING_DISCOUNT,
 )
+from unisono.store.wire.calls import HolderRow, LockRow
 from unisono.store.wire.plain_values import (
     ATOMS,
     DECODED_DEPTH_MAX,
@@ -70,7 +71,7 @@ If the width is 0, the list holds one None per call.
 _decode_runs: Final = msgpack.Decoder(list[Run], ext_hook=decode_extension).decode
 
 
-def capture(arguments: tuple[Any, ...]) -> tuple[tuple[Any, ...], int]:
+def capture(arguments: tuple[Any, ...]) -> tuple[tuple[object, ...], int]:
     """Return arguments that can no longer change, and what they count for in a batch.
 
     Raises:
@@ -93,7 +94,7 @@ def capture(arguments: tuple[Any, ...]) -> tuple[tuple[Any, ...], int]:
     return arguments, COMMAND_BYTES + sum(map(len, arguments)) + DICT_ENTRY_BYTES * entries
 
 
-def join_runs(calls: Iterable[tuple[str, tuple[Any, ...]]]) -> list[Run]:
+def join_runs(calls: Iterable[tuple[str, tuple[object, ...]]]) -> list[Run]:
     """Return the runs for a sequence of command names and captured arguments."""
     runs: list[Run] = []
     run: Run = "", -1, []
@@ -121,12 +122,12 @@ def decode_runs(data: bytes) -> list[Run]:
     return runs if calls <= COMMANDS_PER_BATCH_MAX else []
 
 
-def split_run(width: int, arguments: list[Any]) -> Iterable[tuple[Any, ...]]:
+def split_run(width: int, arguments: list[object]) -> Iterable[tuple[object, ...]]:
     """Return the arguments of each call in a run."""
     return zip(*[iter(arguments)] * width, strict=True) if width else repeat((), len(arguments))
 
 
-def split_runs(runs: Iterable[Run]) -> Iterator[tuple[str, tuple[Any, ...]]]:
+def split_runs(runs: Iterable[Run]) -> Iterator[tuple[str, tuple[object, ...]]]:
     """Yield the command name and the arguments of each call, in order."""
     for name, width, arguments in runs:
         for each in split_run(width, arguments):
@@ -218,7 +219,7 @@ def decode_error(data: bytes) -> Exception:
         raise WireError(f"malformed error: {error}") from error
 
 
-def _create_error(cls: type[Exception], arguments: list[Any], code: int | None) -> Exception:
+def _create_error(cls: type[Exception], arguments: list[object], code: int | None) -> Exception:
     try:
         error = cls(*arguments) if code is None else cls(CsError(code), "")
     except Exception:  # noqa: BLE001  # its constructor does not take its `args`
@@ -278,12 +279,12 @@ class LockInfo(NamedTuple):
     """The number of requests that are waiting."""
 
 
-def to_holders(rows: Sequence[Any]) -> list[LockHolder]:
+def to_holders(rows: Sequence[HolderRow]) -> list[LockHolder]:
     """Convert a member's answer. A malformed value is left as bytes."""
-    return [LockHolder(token, decode_for_display(data), *rest) for token, data, *rest in rows]
+    return [LockHolder(row[0], decode_for_display(row[1]), *row[2:]) for row in rows]
 
 
-def to_info(row: Sequence[Any]) -> LockInfo:
+def to_info(row: LockRow) -> LockInfo:
     """Convert a row of a member's list of locks."""
     name, permits, is_shared, holders, waiters = row
     return LockInfo(

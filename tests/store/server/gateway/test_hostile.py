@@ -19,9 +19,9 @@ from unisono.store.limits import COMMANDS_PER_BATCH_MAX
 from unisono.store.server import queries
 from unisono.store.server.gateway import budget, writes
 from unisono.store.server.gateway.server import LIVENESS_INTERVAL_SECONDS, Gateway
-from unisono.store.server.queries import Need
 from unisono.store.state import collection_types
 from unisono.store.wire import messages
+from unisono.store.wire.calls import Need
 from unisono.store.wire.keys import check_stored_key
 from unisono.store.wire.plain_values import encode
 from unisono.testing import Cluster

@@ -12,12 +12,15 @@ import unisono
 from tests.store.support.raw_client import RawClient, until
 from tests.store.support.simulated_members import Members
 from unisono import Counter, Dict, PermissionDenied, Queue
+from unisono._base.errors import UsageError
 from unisono.store import limits
 from unisono.store.server import audit, queries
 from unisono.store.server.gateway.server import Gateway
+from unisono.store.state.commands import TABLE_COMMANDS
 from unisono.store.state.object_table import BUILTIN_TYPES
 from unisono.store.state.operations import Evict
 from unisono.store.wire import messages
+from unisono.store.wire.calls import Need, QueryType
 from unisono.store.wire.payloads import decode_error
 from unisono.store.wire.permissions import Permissions
 from unisono.store.wire.plain_values import encode
@@ -136,10 +139,26 @@ async def test_every_query_and_write_needs_a_permission(site: Site) -> None:
     assert await execute(raw, "Counter", b"own/n", "add", 1) == 1
 
 
+@simulated
+async def test_gateway_enforces_what_the_commands_of_tables_declare(site: Site) -> None:
+    raw = await RawClient.connect()
+    names = {b"secret/a": Need.ANYONE, b"public/a": Need.READ, b"own/a": Need.WRITE}
+    for (kind, command), spec in TABLE_COMMANDS.items():
+        for name, held in names.items():
+            is_allowed = spec.call.needs.value <= held.value
+            with pytest.raises(UsageError if is_allowed else PermissionDenied):
+                await execute(raw, kind, name, command, "too", "many")
+
+
 def test_query_is_for_administrators_by_default(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(queries, "_HANDLERS", {})
-    queries.answers("new", "query")(print)
-    assert queries.find_handler("new", "query").needs is queries.Need.CLUSTER
+
+    class NewCalls:
+        kind = "new"
+        query = QueryType()
+
+    queries.answers(NewCalls.query)(print)
+    assert queries.find_handler("new", "query").needs is Need.CLUSTER
 
 
 @simulated

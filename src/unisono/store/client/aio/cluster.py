@@ -13,6 +13,7 @@ from unisono.store.client.aio.admin import Admin
 from unisono.store.client.aio.handles import create_handle
 from unisono.store.client.aio.lease import Lease, grant_lease
 from unisono.store.client.aio.locks import Barrier, Lock, fenced
+from unisono.store.wire.calls import ObjectCalls
 
 if TYPE_CHECKING:
     from unisono.engine.client.aio.group import Group
@@ -133,7 +134,7 @@ class Cluster:
             LeaseLost: Inside a lock that has moved.
             UsageError: If an argument is invalid.
         """
-        return bool(await self._session.command("objects", name, "delete", alone=True))
+        return await self._session.command(ObjectCalls.delete, name, (), alone=True)
 
     # -- coordination ------------------------------------------------------------------------------
 

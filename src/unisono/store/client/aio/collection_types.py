@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Generic
+from typing import TYPE_CHECKING, Generic
 
 from unisono._base.errors import ClusterError
 from unisono.store.client.aio.dictionary import Scan
 from unisono.store.client.aio.primitives import Call
 from unisono.store.client.remote.requests import WriteDestination, encode_name
+from unisono.store.wire.calls import CounterCalls, SetCalls
 from unisono.store.wire.values import K, create_codecs
 
 if TYPE_CHECKING:
@@ -28,10 +29,12 @@ class Set(Generic[K]):
         ['job-1']
     """
 
-    def __init__(self, session: Session, name: str, type_arguments: tuple[Any, ...] = ()) -> None:
+    def __init__(
+        self, session: Session, name: str, type_arguments: tuple[object, ...] = ()
+    ) -> None:
         self._session = session
         self._name = name
-        self._destination = WriteDestination("Set", encode_name(name))
+        self._destination = WriteDestination(SetCalls.kind, encode_name(name))
         (codec,) = create_codecs(type_arguments, 1)
         self._encode, self._decode = codec.encode_key, codec.decode_key
         self._encode_new = codec.encode_new_key
@@ -48,27 +51,27 @@ class Set(Generic[K]):
             stored = self._encode_new(member)
         except ClusterError as error:
             return self._session.refuse(self._destination, error)
-        return self._session.write(self._destination, "add", (stored,))
+        return self._session.write(self._destination, SetCalls.add, (stored,))
 
     def discard(self, member: K) -> Call[bool]:
         """Remove `member`, and return True if it was present."""
-        return self._session.write(self._destination, "discard", (self._encode(member),))
+        return self._session.write(self._destination, SetCalls.discard, (self._encode(member),))
 
     def clear(self) -> Call[None]:
         """Atomically remove all elements."""
-        return self._session.write(self._destination, "clear", ())
+        return self._session.write(self._destination, SetCalls.clear, ())
 
     def contains(self, member: K) -> Call[bool]:
         """Return True if `member` is in the set."""
-        return self._session.read("Set", self._name, "contains", (self._encode(member),))
+        return self._session.read(SetCalls.contains, self._name, (self._encode(member),))
 
     def count(self) -> Call[int]:
         """Return the number of elements."""
-        return self._session.read("Set", self._name, "count")
+        return self._session.read(SetCalls.count, self._name, ())
 
     def members(self) -> Scan[K]:
         """Return an iterator over the elements. Strings come first, in sorted order."""
-        return Scan(self._session, "Set", self._name, "", self._decode)
+        return Scan(self._session, SetCalls.scan, self._name, "", self._decode)
 
 
 class Counter:
@@ -82,11 +85,13 @@ class Counter:
         (5, 5)
     """
 
-    def __init__(self, session: Session, name: str, type_arguments: tuple[Any, ...] = ()) -> None:
+    def __init__(
+        self, session: Session, name: str, type_arguments: tuple[object, ...] = ()
+    ) -> None:
         create_codecs(type_arguments, 0)
         self._session = session
         self._name = name
-        self._destination = WriteDestination("Counter", encode_name(name))
+        self._destination = WriteDestination(CounterCalls.kind, encode_name(name))
 
     def __repr__(self) -> str:
         return f"<Counter {self._name!r}>"
@@ -97,8 +102,8 @@ class Counter:
         Raises:
             UsageError: If `amount` is not an int, or its magnitude exceeds 2**256.
         """
-        return self._session.write(self._destination, "add", (amount,))
+        return self._session.write(self._destination, CounterCalls.add, (amount,))
 
     def get(self) -> Call[int]:
         """Return the current value."""
-        return self._session.read("Counter", self._name, "get")
+        return self._session.read(CounterCalls.get, self._name, ())

@@ -11,7 +11,6 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from datetime import timedelta
-from functools import partial
 from inspect import isawaitable  # only with an event loop
 from itertools import islice
 from math import ceil, inf
@@ -45,10 +44,18 @@ from unisono.store.limits import (
     QUEUES_PER_WAIT_MAX,
     TTL_SECONDS_MAX,
 )
+from unisono.store.wire.calls import (
+    RELEASE_UNTOUCHED,
+    A,
+    CommandType,
+    JobPage,
+    JobRow,
+    QueryType,
+    QueueCalls,
+)
 from unisono.store.wire.keys import Key, encode_key, validate_key, validate_number
 from unisono.store.wire.values import Codec, V
 
-KIND: Final = "Queue"
 LOG: Final = logging.getLogger("unisono")
 DEADLINE_SECONDS_PER_BLOCK: Final = 5e-6
 """The pause between two searches for overdue blocks, which keeps their total cost linear."""
@@ -76,7 +83,9 @@ class Queue(Generic[V]):
         resize
     """
 
-    def __init__(self, session: Session, name: str, type_arguments: tuple[Any, ...] = ()) -> None:
+    def __init__(
+        self, session: Session, name: str, type_arguments: tuple[object, ...] = ()
+    ) -> None:
         self._session = session
         self._name = name
         self._codec = Codec(*type_arguments)
@@ -120,7 +129,7 @@ class Queue(Generic[V]):
         attempts: int = 25,
         backoff: float | timedelta = 1.0,
         follow_up: bool = False,
-    ) -> Call[Any]:
+    ) -> Call[int | Enqueued]:
         """Add a job, unless one with the same `key` is ready, delayed or reserved.
 
         A key is free again once its job is deleted or has no attempt left. A repeat after
@@ -162,12 +171,12 @@ class Queue(Generic[V]):
             priority,
         )
         self._consumer.has_backlog |= not delay
-        command = "follow_up" if follow_up else "put"
         if key is None:
+            command = QueueCalls.follow_up if follow_up else QueueCalls.put
             return self._session.write(self._to, command, arguments)
         validate_key(stored := encode_key(key))
-        command += "_with_key"
-        return self._session.write(self._to, command, (stored, *arguments), Enqueued._make)
+        keyed = QueueCalls.follow_up_with_key if follow_up else QueueCalls.put_with_key
+        return self._session.write(self._to, keyed, (stored, *arguments), Enqueued._make)
 
     def reserve(
         self,
@@ -359,8 +368,10 @@ class Queue(Generic[V]):
         """
         total, last = 0, None
         while True:
-            count, last = await self._session.write(self._to, "purge", (bool(failed), last))
-            total += int(count)
+            count, last = await self._session.write(
+                self._to, QueueCalls.purge, (bool(failed), last)
+            )
+            total += count
             if last is None:
                 return total
 
@@ -380,28 +391,28 @@ class Queue(Generic[V]):
         Raises:
             UsageError: If a limit is negative or not an integer.
         """
-        return self._session.write(self._to, "set_limits", (jobs_max, bytes_max))
+        return self._session.write(self._to, QueueCalls.set_limits, (jobs_max, bytes_max))
 
     def count(self, *, reserved: bool = True) -> Call[int]:
         """Return the number of jobs that are ready, delayed or, unless excluded, `reserved`."""
-        return self._session.read(KIND, self._name, "count", (bool(reserved),), int)
+        return self._session.read(QueueCalls.count, self._name, (bool(reserved),))
 
     def waiting(self) -> AsyncIterator[Job[V]]:
         """Iterate over the jobs that are ready or delayed, front to back, a page at a time."""
-        return self._list("waiting")
+        return self._list(QueueCalls.waiting)
 
     def reserved(self) -> AsyncIterator[Job[V]]:
         """Iterate over the jobs that are being processed, oldest first, a page at a time."""
-        return self._list("reserved")
+        return self._list(QueueCalls.reserved)
 
     def failed(self) -> AsyncIterator[Job[V]]:
         """Iterate over the jobs that have no attempt left, oldest first, a page at a time."""
-        return self._list("failed")
+        return self._list(QueueCalls.failed)
 
-    async def _list(self, method: str) -> AsyncIterator[Job[V]]:
+    async def _list(self, query: QueryType[tuple[int], JobPage]) -> AsyncIterator[Job[V]]:
         start: int | None = 0
         while start is not None:
-            rows, start = await self._session.read(KIND, self._name, method, (start,))
+            rows, start = await self._session.read(query, self._name, (start,))
             for row in rows:
                 yield Job(self._name, row, self._codec.decode)
 
@@ -410,14 +421,14 @@ class Queue(Generic[V]):
 
         Return False, and change nothing, if it has not failed or another job now has its key.
         """
-        return self._session.command(KIND, self._name, "retry", (job_id,), bool)
+        return self._session.write(self._to, QueueCalls.retry, (job_id,))
 
     def discard(self, job_id: int) -> Call[bool]:
         """Delete the job `job_id`, and return True if it existed.
 
         A consumer that is working on the job is not interrupted.
         """
-        return self._session.command(KIND, self._name, "discard", (job_id,), bool)
+        return self._session.write(self._to, QueueCalls.discard, (job_id,))
 
 
 def _to_ms(name: str, seconds: object, low: float = 0) -> int:
@@ -446,7 +457,7 @@ def _find_reservation(job: object) -> Reservation:
 
 
 async def _run_handler(
-    handler: Callable[[Job[V]], Any], job: Job[V], interruptions: Interruptions
+    handler: Callable[[Job[V]], object], job: Job[V], interruptions: Interruptions
 ) -> None:
     """Run a handler to its end. Whatever concerns only its job is raised as an `Exception`."""
     try:
@@ -468,7 +479,7 @@ class Consumer(Generic[V]):
 
     def __init__(self, session: Session, name: str, decode: Callable[[bytes], V]) -> None:
         self.session, self.name, self.decode = session, name, decode
-        self.destination = WriteDestination(KIND, encode_name(name))
+        self.destination = WriteDestination(QueueCalls.kind, encode_name(name))
         self.has_backlog = False
         """Whether a job is likely to be ready, so that the next request need not read first."""
         self._shared: SharedHold | None = None
@@ -483,20 +494,21 @@ class Consumer(Generic[V]):
             return self
         position = None
         with suppress(Stopped):
-            position = await self._wait([each.destination.name for each in others], end, stop)
+            position = await self._wait((*[each.destination.name for each in others],), end, stop)
         is_stopped = stop is not None and stop.is_set()
         return None if position is None or is_stopped else [self, *others][position]
 
-    async def _wait(self, others: list[bytes], end: float, stop: StopFlag | None) -> Any:
-        read = partial(self.session.read, KIND, self.name, stop=stop)
-        wait = partial(read, "wait" if others else "wait_alone", others, waits=True)
-        if end == inf:
-            return await wait()
-        if (seconds := end - self.session.now()) > 0:
+    async def _wait(
+        self, others: tuple[bytes, ...], end: float, stop: StopFlag | None
+    ) -> int | None:
+        read, wait = self.session.read, QueueCalls.wait if others else QueueCalls.wait_alone
+        if (seconds := end - self.session.now()) == inf:
+            return await read(wait, self.name, others, waits=True, stop=stop)
+        if seconds > 0:
             with suppress(Unavailable):
-                return await wait(timeout=seconds)
+                return await read(wait, self.name, others, waits=True, timeout=seconds, stop=stop)
         # Only an answer tells an empty queue from an outage.
-        return await read("find_ready", others)
+        return await read(QueueCalls.find_ready, self.name, others, stop=stop)
 
     async def take(
         self,
@@ -531,24 +543,25 @@ class Consumer(Generic[V]):
                 shared = self._shared = SharedHold(session, self.name, hold, tickets)
             to = shared.destination
             if count is None:
-                row = await session.write(to, "reserve", (tickets[0], deadline_ms), stop=stop)
+                row = await session.write(
+                    to, QueueCalls.reserve, (tickets[0], deadline_ms), stop=stop
+                )
                 rows = [row] if row else []
             else:
-                rows = await session.write(to, "take", (tickets, deadline_ms), stop=stop)
+                rows = await session.write(to, QueueCalls.take, (tickets, deadline_ms), stop=stop)
             self.has_backlog = len(rows) == len(tickets)
             if not self.has_backlog:
                 shared.leave(*tickets[len(rows) :])
             for ticket, row in zip(tickets, rows, strict=False):
                 reservation = Reservation(self, shared, ticket)
-                if row[1] is None:
-                    row[1] = await reservation.read_value()
-                if job := reservation.decode(row):
+                whole = row if row[1] is not None else await reservation.add_value(row)
+                if job := reservation.decode(whole):
                     taken.append((job, reservation))
         except BaseException as error:
             self.has_backlog = False
             if shared is not None:
                 for ticket in tickets:
-                    Reservation(self, shared, ticket).end("release")
+                    Reservation(self, shared, ticket).end(RELEASE_UNTOUCHED, (ticket,))
             has_lapsed = isinstance(error, LeaseLost) and shared and shared.hold.loss
             if has_lapsed or isinstance(error, Stopped):
                 return []
@@ -568,7 +581,7 @@ class SharedHold:
 
     def __init__(self, session: Session, name: str, hold: Hold, tickets: list[int]) -> None:
         self.hold, hold.on_loss = hold, self._on_loss
-        self.destination = WriteDestination(KIND, encode_name(name), hold.lease)
+        self.destination = WriteDestination(QueueCalls.kind, encode_name(name), hold.lease)
         self._session = session
         self._tickets: dict[int, tuple[LossGuard, float] | None] = dict.fromkeys(tickets)
         """The guard and the deadline of each ticket whose block is running."""
@@ -645,16 +658,20 @@ class Reservation:
     def _is_open(self) -> bool:
         return not (self._has_ended or self.shared.hold.is_inherited)
 
-    def read_value(self) -> Call[Any]:
-        """Return a value that was too large for the reply, or None if the job is lost."""
-        arguments = self.shared.hold.lease, self.ticket
-        return self._consumer.session.read(KIND, self._consumer.name, "value", arguments)
+    async def add_value(self, row: JobRow) -> JobRow:
+        """Fetch a value that was too large for the reply. It remains None if the job is lost."""
+        consumer, arguments = self._consumer, (self.shared.hold.lease, self.ticket)
+        return (
+            row[0],
+            await consumer.session.read(QueueCalls.value, consumer.name, arguments),
+            *row[2:],
+        )
 
-    def decode(self, row: list[Any]) -> Job[Any] | None:
+    def decode(self, row: JobRow) -> Job[Any] | None:
         """Return the job, or end the reservation if the job is lost or cannot be decoded."""
         consumer, hold, self._job = self._consumer, self.shared.hold, row[0]
         if row[1] is None or hold.loss:
-            self.end("release")
+            self.end(RELEASE_UNTOUCHED, (self.ticket,))
             return None
         job = Job(consumer.name, row, consumer.decode)
         try:
@@ -680,7 +697,7 @@ class Reservation:
         """Delete the job, and repeat that in the background if it is not confirmed."""
         session, to = self._consumer.session, self._consumer.destination
         try:
-            await session.write(to, "discard", (self._job,), is_fenced=False)
+            await session.write(to, QueueCalls.discard, (self._job,), is_fenced=False)
             self._is_acknowledged = True
         except UnisonoError as error:
             self._raise_unconfirmed(error)
@@ -694,31 +711,32 @@ class Reservation:
         self._is_acknowledged = self._has_ended = True
         self.shared.leave(self.ticket)
 
-    def release(self, arguments: tuple[object, ...], *, wait: bool) -> Call[None]:
+    def release(self, options: tuple[int, bytes, bool], *, wait: bool) -> Call[None]:
         """Return the job to its queue. Raises CommitUnknown."""
+        arguments = self.ticket, *options
         if wait and self._is_open:
             return self._commit_release(arguments)
-        self.end("release", *arguments)
+        self.end(QueueCalls.release, arguments)
         return defer(_do_nothing)
 
-    async def _commit_release(self, arguments: tuple[object, ...]) -> None:
+    async def _commit_release(self, arguments: tuple[int, int, bytes, bool]) -> None:
         session, to = self._consumer.session, self._consumer.destination
         try:
-            await session.write(to, "release", (self.ticket, *arguments), is_fenced=False)
+            await session.write(to, QueueCalls.release, arguments, is_fenced=False)
             self._has_ended = True
         except UnisonoError as error:
             with suppress(LeaseLost):  # closing has returned the job
                 self._raise_unconfirmed(error)
         finally:
-            self.end("release", *arguments)
+            self.end(QueueCalls.release, arguments)
 
     def fail(self, error: BaseException, *, is_interrupted: bool) -> None:
         """End the attempt in the background."""
         reason = _describe_error(error).encode(errors="replace")[:JOB_ERROR_BYTES_MAX]
         if isinstance(error, _STORE_ERRORS) or isinstance(error.__cause__, _STORE_ERRORS):
-            self.end("postpone", reason)
+            self.end(QueueCalls.postpone, (self.ticket, reason))
         else:
-            self.end("fail", reason, is_interrupted)
+            self.end(QueueCalls.fail, (self.ticket, reason, is_interrupted))
 
     def _raise_unconfirmed(self, error: UnisonoError) -> NoReturn:
         if not isinstance(error, UsageError):
@@ -731,12 +749,11 @@ class Reservation:
     def _describe_closure(self) -> LeaseLost:
         return LeaseLost(f"lost {self}, which may run again: {CLOSED}")
 
-    def end(self, command: str, *arguments: object) -> None:
+    def end(self, command: CommandType[A, None], arguments: A) -> None:
         """End the reservation in the background, unless its lease ends first."""
         if self._is_open:
             consumer, lease = self._consumer, self.shared.hold.lease
-            arguments = self.ticket, *arguments
-            consumer.session.clean_up(KIND, consumer.name, command, arguments, lease=lease)
+            consumer.session.clean_up(command, consumer.name, arguments, lease=lease)
         self._has_ended = True
         self.shared.leave(self.ticket)
 

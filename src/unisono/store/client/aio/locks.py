@@ -16,7 +16,7 @@ from datetime import timedelta
 from functools import partial
 from math import inf
 from types import TracebackType
-from typing import Any, Final
+from typing import Any, Final, Unpack
 from weakref import WeakKeyDictionary, ref
 
 from msgspec import Struct
@@ -49,14 +49,15 @@ from unisono.store.client.aio.primitives import (
     spawn,
     track_leftovers,
 )
-from unisono.store.client.aio.session import Session
+from unisono.store.client.aio.session import Session, WaitOptions
 from unisono.store.client.fences import Fence, FencedBlock, seconds_left, watch_exit, watched_exit
 from unisono.store.client.stopping import STOP_POLL_SECONDS, STOPPED, StopFlag, Stopped, check_stop
+from unisono.store.wire.calls import LockCalls
 from unisono.store.wire.messages import NAME_BYTES_MAX
 from unisono.store.wire.payloads import LockHolder, LockInfo, to_holders, to_info
 from unisono.store.wire.values import encode_value
 
-KIND: Final = "locks"
+KIND: Final = LockCalls.kind
 LOG: Final = logging.getLogger("unisono")
 _FORGOTTEN: Final = (
     "the cluster has been replaced by a recovery, so another process may already hold the lock"
@@ -210,7 +211,7 @@ class Lock:
         Raises:
             Unavailable: If no member can answer in time.
         """
-        return to_holders(await self._session.read(KIND, self._name, "holders"))
+        return to_holders(await self._session.read(LockCalls.holders, self._name, ()))
 
     async def watch(
         self, *, stop: StopFlag | None = None
@@ -229,10 +230,11 @@ class Lock:
             Unavailable: If an enclosing `unisono.timeout` block expires.
         """
         stop, version = self._stop if stop is None else check_stop(stop), None
-        read = partial(self._session.read, KIND, self._name, "watch", waits=True, stop=stop)
         with suppress(Stopped):
             while True:
-                version, rows = await read((version,))
+                version, rows = await self._session.read(
+                    LockCalls.watch, self._name, (version,), waits=True, stop=stop
+                )
                 yield to_holders(rows)
 
     async def __aenter__(self) -> Acquisition:
@@ -523,7 +525,7 @@ class WaitLimits(Struct, frozen=True):
         return self.end - self.now()
 
     @property
-    def options(self) -> dict[str, Any]:
+    def options(self) -> WaitOptions:
         """The arguments for a request. Only a wait that is longer than usual outlasts an outage."""
         seconds = max(self.end, self.deadline) - self.now()
         return {"waits": self.end >= self.deadline, "timeout": seconds, "stop": self.stop}
@@ -608,12 +610,12 @@ class Claim:
                 f"{seconds * GRACE_SHARE_MAX:g} s): pass a longer `lease` to connect()"
             )
 
-    async def _enter(self, *, queues: bool, **options: Any) -> int | None:
+    async def _enter(self, *, queues: bool, **options: Unpack[WaitOptions]) -> int | None:
         terms, lease = self._terms, self.hold.lease
         arguments = self._number, terms.permits, terms.is_shared, terms.value, queues
         self._may_have_ticket = True
-        token: int | None = await self._session.command(
-            KIND, terms.name, "enter", arguments, lease=lease, is_fenced=False, **options
+        token = await self._session.command(
+            LockCalls.enter, terms.name, arguments, lease=lease, is_fenced=False, **options
         )
         self.has_entered = True
         return token
@@ -627,9 +629,16 @@ class Claim:
                 "already acquired; locks are not reentrant",
                 name,
             )
-        read = partial(self._session.read, KIND, name, "grant", key, hold=self.hold, stop=wait.stop)
         try:
-            token: int = await read(waits=True, timeout=wait.seconds_left)
+            token = await self._session.read(
+                LockCalls.grant,
+                name,
+                key,
+                hold=self.hold,
+                stop=wait.stop,
+                waits=True,
+                timeout=wait.seconds_left,
+            )
         except Unavailable:
             if self._session.explain_unavailability():
                 raise
@@ -695,7 +704,7 @@ class Claim:
         with session.mutex:
             if self.left is None and self._may_have_ticket and not hold.is_inherited:
                 name, arguments = self._terms.name, (self._number,)
-                self.left = session.clean_up(KIND, name, "leave", arguments, lease=hold.lease)
+                self.left = session.clean_up(LockCalls.leave, name, arguments, lease=hold.lease)
                 if self.token:
                     _owners.discard(self._owner)
             hold.release()
@@ -761,19 +770,19 @@ class Barrier:
                 try:
                     has_passed = await self._arrive(hold.lease, number, waits=True, stop=stop)
                 finally:
-                    session.clean_up(KIND, self._name, "leave", (number,), lease=hold.lease)
+                    session.clean_up(LockCalls.leave, self._name, (number,), lease=hold.lease)
                     hold.release()
         return has_passed
 
-    async def _arrive(self, lease: int, number: int, **options: Any) -> bool:
+    async def _arrive(self, lease: int, number: int, **options: Unpack[WaitOptions]) -> bool:
         """Wait under one lease. Return False if that ends before the barrier opens."""
         session, arguments = self._session, (number, self._parties)
         with suppress(LeaseLost, CommitUnknown):  # the read tells what has happened
             if await session.command(
-                KIND, self._name, "arrive", arguments, lease=lease, is_fenced=False, **options
+                LockCalls.arrive, self._name, arguments, lease=lease, is_fenced=False, **options
             ):
                 return True
-        return bool(await session.read(KIND, self._name, "passed", (lease, number), **options))
+        return await session.read(LockCalls.passed, self._name, (lease, number), **options)
 
 
 # -- Administration --------------------------------------------------------------------------------
@@ -784,14 +793,14 @@ async def list_locks(session: Session, prefix: str) -> list[LockInfo]:
     start: bytes | None = b""
     found: list[LockInfo] = []
     while start is not None:
-        rows, start = await session.read(KIND, _check_name(prefix), "list", (start,))
+        rows, start = await session.read(LockCalls.list_, _check_name(prefix), (start,))
         found += map(to_info, rows)
     return found
 
 
 async def break_lock(session: Session, name: str, *, force: bool) -> bool:
     """Break the current grants of a lock. Return False if there is none."""
-    return bool(await session.command(KIND, _check_name(name), "break", (bool(force),), alone=True))
+    return await session.command(LockCalls.break_, _check_name(name), (bool(force),), alone=True)
 
 
 # -- Arguments -------------------------------------------------------------------------------------

@@ -71,7 +71,7 @@ class Command(PendingCall, eq=False):
 
     destination: WriteDestination
     name: str
-    arguments: tuple[Any, ...]
+    arguments: tuple[object, ...]
     size: int
     order: int = 0
     """Its position among the client's commands and queries."""

@@ -26,6 +26,7 @@ from unisono._os.callbacks import guard_observer
 from unisono.store.client.fences import seconds_left
 from unisono.store.client.sync.locks import break_lock, list_locks
 from unisono.store.wire.addresses import UNIX
+from unisono.store.wire.calls import AdminCalls
 from unisono.store.wire.plain_values import decode_unchecked
 
 if TYPE_CHECKING:
@@ -99,7 +100,7 @@ class Admin:
         """
         if self._route.node and (self._route.session.is_closed or self._route.reach_daemon()):
             return self._node.status(diagnosis=diagnosis)
-        reply = self._route.session.read("admin", "", "ring", (diagnosis,))
+        reply = self._route.session.read(AdminCalls.ring, "", (diagnosis,))
         return dict(decode_unchecked(reply))
 
     def metrics(self) -> str:
@@ -141,7 +142,7 @@ class Admin:
         from unisono.store.server.admin.overview import decode_overview
 
         try:
-            return decode_overview(self._route.session.read("admin", "", "overview"))
+            return decode_overview(self._route.session.read(AdminCalls.overview, "", ()))
         except UnisonoError:
             return None  # exported as `unisono_store_up 0`
 
@@ -558,7 +559,7 @@ class Admin:
             return value
         session, request = self._route.session, (method, arguments, seconds)
         waits = method != "status"  # which reports a lost majority instead
-        reply = session.read("admin", "", "store", request, waits=waits, timeout=seconds)
+        reply = session.read(AdminCalls.store, "", request, waits=waits, timeout=seconds)
         return msgpack.decode(reply, type=result)
 
     def _call_locally(

@@ -14,6 +14,7 @@ from unisono.store.client.sync.admin import Admin
 from unisono.store.client.sync.handles import create_handle
 from unisono.store.client.sync.lease import Lease, grant_lease
 from unisono.store.client.sync.locks import Barrier, Lock, fenced
+from unisono.store.wire.calls import ObjectCalls
 
 if TYPE_CHECKING:
     from unisono.engine.client.sync.group import Group
@@ -134,7 +135,7 @@ class Cluster:
             LeaseLost: Inside a lock that has moved.
             UsageError: If an argument is invalid.
         """
-        return bool(self._session.command("objects", name, "delete", alone=True))
+        return self._session.command(ObjectCalls.delete, name, (), alone=True)
 
     # -- coordination ------------------------------------------------------------------------------
 

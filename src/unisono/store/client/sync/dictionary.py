@@ -20,7 +20,9 @@ from contextlib import suppress
 from datetime import timedelta
 from math import ceil, inf
 from types import EllipsisType
-from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, Unpack, overload
+
+from msgspec.structs import replace
 
 from unisono._base.durations import to_seconds
 from unisono._base.errors import (
@@ -46,6 +48,20 @@ from unisono.store.limits import (
     VALUES_IN_FLIGHT_MAX,
     VALUES_PER_BATCH_MAX,
 )
+from unisono.store.wire.calls import (
+    BEGIN_DELETION,
+    PUT_VALUE,
+    A,
+    CommandType,
+    Deleted,
+    DictCalls,
+    Expiry,
+    KeyRow,
+    QueryType,
+    R,
+    RawEvent,
+    ScanPage,
+)
 from unisono.store.wire.keys import (
     HEADER,
     HEADER_BYTES,
@@ -64,7 +80,7 @@ from unisono.store.wire.plain_values import describe_excess
 from unisono.store.wire.values import Codec, K, V, create_codecs
 
 if TYPE_CHECKING:
-    from unisono.store.client.sync.session import Session
+    from unisono.store.client.sync.session import Session, WaitOptions
 
 T = TypeVar("T")
 POLLS_PER_STALENESS: Final = 5
@@ -102,10 +118,12 @@ class Dict(Generic[K, V]):
         (2, True)
     """
 
-    def __init__(self, session: Session, name: str, type_arguments: tuple[Any, ...] = ()) -> None:
+    def __init__(
+        self, session: Session, name: str, type_arguments: tuple[object, ...] = ()
+    ) -> None:
         self._session = session
         self._name = name
-        self._destination = WriteDestination("Dict", encode_name(name))
+        self._destination = WriteDestination(DictCalls.kind, encode_name(name))
         self._keys, self._values = create_codecs(type_arguments, 2)
 
     def __repr__(self) -> str:
@@ -120,15 +138,16 @@ class Dict(Generic[K, V]):
     def get(self, key: K, default: Any = None) -> Any:
         """Return the value of `key`, or `default` if it is missing."""
         arguments, convert = (self._keys.encode_key(key),), self._decode_or(default)
-        return self._session.read("Dict", self._destination.name, "get", arguments, convert)
+        return self._session.read(DictCalls.get, self._destination.name, arguments, convert)
 
     def entry(self, key: K) -> Entry[K, V] | None:
         """Return the value, revisions and expiry of `key`, or None if it is missing."""
-        return self._read("entry", self._keys.encode_key(key), convert=self._make_entry)
+        arguments = (self._keys.encode_key(key),)
+        return self._session.read(DictCalls.entry, self._name, arguments, self._make_any_entry)
 
     def contains(self, key: K) -> bool:
         """Return True if `key` exists."""
-        return self._read("contains", self._keys.encode_key(key), convert=bool)
+        return self._session.read(DictCalls.contains, self._name, (self._keys.encode_key(key),))
 
     def get_many(self, keys: Iterable[K]) -> dict[K, V]:
         """Return those of `keys` that exist, with their values.
@@ -140,18 +159,19 @@ class Dict(Generic[K, V]):
         stored = [*{each: None for _, each in wanted}]  # a repeated key is fetched once
         values: list[bytes | None] = []
         while len(values) < len(stored):
-            values += self._read("get_many", _take_page(stored, len(values)), convert=list)
+            page = _take_page(stored, len(values))
+            values += self._session.read(DictCalls.get_many, self._name, (page,))
         fetched = dict(zip(stored, values, strict=True))
         found = {key: data for key, each in wanted if (data := fetched[each]) is not None}
         return {key: self._values.decode(data) for key, data in found.items()}
 
     def count(self, prefix: str = "") -> int:
         """Return the number of keys that start with `prefix`."""
-        return self._read("count", check_prefix(prefix), convert=int)
+        return self._session.read(DictCalls.count, self._name, (check_prefix(prefix),))
 
     def revision(self) -> int:
         """Return the revision of the last change, or 1 if there has been none."""
-        return self._read("revision", convert=int)
+        return self._session.read(DictCalls.revision, self._name, ())
 
     def items(self, prefix: str = "") -> Scan[tuple[K, V]]:
         """Return an iterator over the keys that start with `prefix` and their values, in order.
@@ -159,11 +179,15 @@ class Dict(Generic[K, V]):
         The empty prefix also matches keys that are not strings, which come last. See `Scan` for
         the effect of concurrent writes.
         """
-        return Scan(self._session, "Dict", self._name, check_prefix(prefix), self._make_item)
+        return Scan(
+            self._session, DictCalls.scan, self._name, check_prefix(prefix), self._make_item
+        )
 
     def entries(self, prefix: str = "") -> Scan[Entry[K, V]]:
         """Return an iterator with an `Entry` for each key that `items` selects for `prefix`."""
-        return Scan(self._session, "Dict", self._name, check_prefix(prefix), self._make_entry)
+        return Scan(
+            self._session, DictCalls.scan, self._name, check_prefix(prefix), self._make_entry
+        )
 
     def watch(
         self,
@@ -252,10 +276,11 @@ class Dict(Generic[K, V]):
         except ClusterError as error:
             return self._session.refuse(self._destination, error)
         if ttl is None and lease is None and if_revision is None and not ephemeral:
-            return self._session.write(self._destination, "put", pair)
+            return self._session.write(self._destination, PUT_VALUE, pair)
         ttl_ms, number = self._encode_expiry(ttl, lease, ephemeral=ephemeral)
         arguments = *pair, ttl_ms, number, _check_revision(if_revision)
-        return self._write("put", *arguments, keeps_lease=number == SESSION_LEASE)
+        to = self._choose_destination(keeps_lease=number == SESSION_LEASE)
+        return self._session.write(to, DictCalls.put, arguments)
 
     def update(self, items: Mapping[K, V]) -> None:
         """Atomically set all the keys and values in `items`, of which there may be 10,000."""
@@ -268,7 +293,7 @@ class Dict(Generic[K, V]):
         except ClusterError as error:
             call = self._session.refuse(self._destination, error)
         else:
-            call = self._write("update", puts)
+            call = self._session.write(self._destination, DictCalls.update, (puts,))
         return call
 
     def transaction(
@@ -301,6 +326,7 @@ class Dict(Generic[K, V]):
         required = {encode_key(key): each for key, each in (require or {}).items()}
         for revision in required.values():
             validate_number("revision", revision, 0)
+        expiries: dict[StoredKey, Expiry]
         expiries = {encode_key(x): [_encode_ttl(ttl), None] for x, ttl in (expire or {}).items()}
         try:
             puts = self._encode_puts(
@@ -320,8 +346,8 @@ class Dict(Generic[K, V]):
             if len(deletes) > KEYS_PER_COMMAND_MAX:
                 break
         check_key_count(len(required) + len(puts) + len(deletes), len(expiries))
-        keeps = [None, SESSION_LEASE] in expiries.values()
-        return self._write("transaction", required, puts, expiries, deletes, keeps_lease=keeps)
+        to = self._choose_destination(keeps_lease=[None, SESSION_LEASE] in expiries.values())
+        return self._session.write(to, DictCalls.transaction, (required, puts, expiries, deletes))
 
     def increment(
         self, key: K, amount: int = 1, *, ttl: float | timedelta | None = None, create: bool = True
@@ -352,7 +378,8 @@ class Dict(Generic[K, V]):
             return total
 
         stored, ttl_ms = self._keys.encode_new_key(key), None if ttl is None else _encode_ttl(ttl)
-        return self._write("increment", stored, amount, ttl_ms, bool(create), convert=convert)
+        arguments = stored, amount, ttl_ms, bool(create)
+        return self._session.write(self._destination, DictCalls.increment, arguments, convert)
 
     def expire(self, key: K, ttl: float | timedelta) -> bool:
         """Make `key` expire `ttl` seconds from now, or never if that is `math.inf`.
@@ -362,7 +389,8 @@ class Dict(Generic[K, V]):
         Returns:
             False if the key is missing.
         """
-        return self._write("expire", self._keys.encode_key(key), _encode_ttl(ttl))
+        arguments = self._keys.encode_key(key), _encode_ttl(ttl)
+        return self._session.write(self._destination, DictCalls.expire, arguments)
 
     # -- deleting ----------------------------------------------------------------------------------
 
@@ -373,7 +401,8 @@ class Dict(Generic[K, V]):
             key: The key.
             if_revision: If given, the key is removed only if this is its `Entry.revision`.
         """
-        return self._write("delete", self._keys.encode_key(key), _check_revision(if_revision))
+        arguments = self._keys.encode_key(key), _check_revision(if_revision)
+        return self._session.write(self._destination, DictCalls.delete, arguments)
 
     @overload
     def pop(self, key: K) -> V | None: ...
@@ -396,20 +425,15 @@ class Dict(Generic[K, V]):
 
     def _pop(self, key: K, default: Any) -> Any:
         stored, convert = self._keys.encode_key(key), self._decode_or(default)
-        return self._write(
-            "pop",
-            stored,
-            convert=convert,
-            batch_max=VALUES_PER_BATCH_MAX,
-            window=VALUES_IN_FLIGHT_MAX,
-        )
+        to = replace(self._destination, batch_max=VALUES_PER_BATCH_MAX, window=VALUES_IN_FLIGHT_MAX)
+        return self._session.write(to, DictCalls.pop, (stored,), convert)
 
     def clear(self) -> int:
         """Atomically remove all keys, and return their number.
 
         If there are more than 10,000, watches raise `Compacted`.
         """
-        return self._write("clear")
+        return self._session.write(self._destination, DictCalls.clear, ())
 
     def delete_prefix(self, prefix: str) -> int:
         """Remove the keys that start with `prefix`, and return their number.
@@ -420,15 +444,15 @@ class Dict(Generic[K, V]):
         """
         if not check_prefix(prefix):
             return self.clear()
-        first: list[Any] = self._write("delete_prefix", prefix, alone=True)
+        first = self._session.command(BEGIN_DELETION, self._name, (prefix,), alone=True)
         return defer(self._finish_deletion, first, prefix)
 
-    def _finish_deletion(self, first: list[Any], prefix: str) -> int:
+    def _finish_deletion(self, first: Deleted, prefix: str) -> int:
         total, rest = first
         while rest is not None:
-            count, rest = self._continue("delete_prefix", prefix, *rest)
+            count, rest = self._continue(DictCalls.delete_prefix, (prefix, *rest))
             total += count
-        return int(total)
+        return total
 
     def set_limits(
         self, *, keys_max: int | None = None, bytes_max: int | None = None, evict: bool = False
@@ -443,17 +467,18 @@ class Dict(Generic[K, V]):
                 recently written or given a TTL. Keys on a lease then neither count nor are evicted.
                 Otherwise, a write that would exceed a limit raises `QuotaExceeded`.
         """
-        first: bool = self._write("set_limits", keys_max, bytes_max, evict)
+        limits = keys_max, bytes_max, evict
+        first = self._session.write(self._destination, DictCalls.set_limits, limits)
         return defer(self._finish_eviction, first)
 
     def _finish_eviction(self, first: bool) -> None:
         is_done = first
         while not is_done:
-            is_done = self._continue("evict")
+            is_done = self._continue(DictCalls.evict, ())
 
-    def _continue(self, command: str, *arguments: Any) -> Any:
+    def _continue(self, command: CommandType[A, R], arguments: A) -> R:
         try:
-            return self._write(command, *arguments, alone=True)
+            return self._session.command(command, self._name, arguments, alone=True)
         except Unavailable as error:
             raise CommitUnknown(f"only some of the keys have been removed: {error}") from error
 
@@ -464,7 +489,7 @@ class Dict(Generic[K, V]):
         stored, found, aging, count = [*map(self._keys.encode_key, keys)], {}, [], 0
         while count < len(stored):
             page = (_take_page(stored, count),)
-            for data, is_aging in self._session.read("Dict", self._name, "get_aging", page):
+            for data, is_aging in self._session.read(DictCalls.get_aging, self._name, page):
                 if data:
                     found[keys[count]] = self._values.decode(data)
                     if is_aging:
@@ -474,15 +499,16 @@ class Dict(Generic[K, V]):
 
     def _use(self, keys: Iterable[K]) -> None:
         """Make `keys` the last to be evicted."""
-        self._write("use", dict.fromkeys(map(self._keys.encode_key, keys)))
+        stored = dict.fromkeys(map(self._keys.encode_key, keys))
+        self._session.write(self._destination, DictCalls.use, (stored,))
 
     def _list_strings(self, prefix: str) -> list[str]:
         """Return the keys that are strings and start with `prefix`, without reading any value."""
-        keys, start = list[str](), ""
+        keys: list[str] = []
+        start: StoredKey | None = ""
         while type(start) is str:
-            page: list[Any] = self._read("scan_keys", prefix, start, convert=list)
-            keys += [key for key in page[0] if type(key) is str]
-            start = page[1]
+            page, start = self._session.read(DictCalls.scan_keys, self._name, (prefix, start))
+            keys += [key for key in page if type(key) is str]
         return keys
 
     def _wait_for_key(
@@ -494,24 +520,15 @@ class Dict(Generic[K, V]):
         """
         session, wait_ms = self._session, ceil(min(seconds, MIRROR_POLL_SECONDS_MAX) * 1000)
         timeout = session.timeout and session.timeout + wait_ms / 1000
-        rows, after, *_ = session.read(
-            "Dict", self._name, "wait_for_key", (key, wait_ms), waits=True, timeout=timeout
+        rows, after, _, _ = session.read(
+            DictCalls.wait_for_key, self._name, (key, wait_ms), waits=True, timeout=timeout
         )
         return [*map(self._make_event, rows)], self.watch(key, after=after)
 
     # -- arguments and results ---------------------------------------------------------------------
 
-    def _read(self, method: str, *arguments: Any, convert: Callable[[Any], T]) -> T:
-        return self._session.read("Dict", self._name, method, arguments, convert)
-
-    def _write(
-        self,
-        command: str,
-        *arguments: Any,
-        convert: Callable[[Any], T] | None = None,
-        **options: Any,
-    ) -> T:
-        return self._session.command("Dict", self._name, command, arguments, convert, **options)
+    def _choose_destination(self, *, keeps_lease: bool) -> WriteDestination:
+        return replace(self._destination, keeps_lease=True) if keeps_lease else self._destination
 
     def _encode_puts(self, items: Iterable[tuple[K, V]]) -> dict[StoredKey, bytes]:
         """Stop once they cannot fit, since all keys may have one and the same large value."""
@@ -536,23 +553,23 @@ class Dict(Generic[K, V]):
     def _decode_or(self, default: Any) -> Callable[[bytes | None], Any]:
         return lambda data: default if data is None else self._values.decode(data)
 
-    def _make_item(self, row: list[Any]) -> tuple[K, V]:
+    def _make_item(self, row: KeyRow) -> tuple[K, V]:
         return self._keys.decode_key(row[0]), self._values.decode(row[1][HEADER_BYTES:])
 
-    def _make_entry(self, row: list[Any] | None) -> Any:
-        """Return the `Entry` for a row, or None if the key is missing."""
-        if row is None:
-            return None
+    def _make_any_entry(self, row: KeyRow | None) -> Entry[K, V] | None:
+        return None if row is None else self._make_entry(row)
+
+    def _make_entry(self, row: KeyRow) -> Entry[K, V]:
         revision, created, lease = HEADER.unpack_from(row[1])
         return Entry(*self._make_item(row), revision, created, lease or None, row[2])
 
-    def _make_event(self, row: list[Any]) -> KeyEvent[K, V]:
+    def _make_event(self, row: RawEvent) -> KeyEvent[K, V]:
         kind, key, data, revision = row
         value = None if data is None else self._values.decode(data)
         return KeyEvent(kind, self._keys.decode_key(key), value, revision)
 
 
-def _take_page(keys: list[Any], start: int) -> list[Any]:
+def _take_page(keys: list[StoredKey], start: int) -> list[StoredKey]:
     page, size = keys[start : start + KEYS_PER_COMMAND_MAX], 0
     for count, key in enumerate(page[:-1], 1):
         if (size := size + measure_key(key)) > KEY_PAGE_BYTES:
@@ -600,13 +617,18 @@ class Scan(Generic[T]):
     """
 
     def __init__(
-        self, session: Session, kind: str, name: str, prefix: str, convert: Callable[[Any], T]
+        self,
+        session: Session,
+        query: QueryType[tuple[str, StoredKey], ScanPage[R]],
+        name: str,
+        prefix: str,
+        convert: Callable[[R], T],
     ) -> None:
         self.revision = 0
         self._session = session
-        self._target = kind, name
+        self._target = query, name
         self._prefix = prefix
-        self._convert = convert
+        self._convert: Callable[[Any], T] = convert
         self._start: str | bytes | None = ""
         self._ready: deque[Any] = deque()
 
@@ -617,9 +639,7 @@ class Scan(Generic[T]):
         while not self._ready:
             if (start := self._start) is None:
                 raise StopIteration
-            rows, following, revision = self._session.read(
-                *self._target, "scan", (self._prefix, start)
-            )
+            rows, following, revision = self._session.read(*self._target, (self._prefix, start))
             if self._start is start:
                 self._start, self.revision = following, self.revision or revision
                 self._ready += rows
@@ -645,14 +665,14 @@ class KeyWatch(Generic[T]):
         name: str,
         keys: Selection,
         after: int | None,
-        convert: Callable[[Any], T],
+        convert: Callable[[RawEvent], T],
     ) -> None:
         self._session = session
         self._name = name
-        self._query = ("changes", keys) if isinstance(keys, str) else ("key_changes", keys.key)
+        self._keys = keys
         self._convert = convert
         self._position = None if after is None else (after, 0)
-        self._ready: deque[list[Any]] = deque()
+        self._ready: deque[RawEvent] = deque()
         self._stop: StopFlag | None = None
 
     # -- reading -----------------------------------------------------------------------------------
@@ -664,7 +684,7 @@ class KeyWatch(Generic[T]):
         Pass it as `after` to resume, also in another process.
         """
         if self._ready:
-            return int(self._ready[0][3]) - 1
+            return self._ready[0][3] - 1
         return None if self._position is None else self._position[0]
 
     def poll(self) -> list[T]:
@@ -676,7 +696,7 @@ class KeyWatch(Generic[T]):
             UsageError: If a value does not fit its declared type. Only that change is dropped.
         """
         if not self._fetch(waits=False):
-            end = self._session.read("Dict", self._name, "revision")
+            end = self._session.read(DictCalls.revision, self._name, ())
             while (self._start())[0] < end and not self._fetch(waits=False):
                 pass
         events: list[T] = []
@@ -699,25 +719,26 @@ class KeyWatch(Generic[T]):
                 self._fetch(waits=True, stop=self._stop)
         raise StopIteration
 
-    def _start(self, **options: Any) -> tuple[int, int]:
+    def _start(self, **options: Unpack[WaitOptions]) -> tuple[int, int]:
         if (position := self._position) is None:
-            position = self._session.read("Dict", self._name, "revision", **options), 0
+            position = self._session.read(DictCalls.revision, self._name, (), **options), 0
         self._position = self._position or position
         return self._position
 
     def _fetch(self, *, waits: bool, stop: StopFlag | None = None) -> bool:
         """Read a page, and return True if it was the last one."""
         position = self._start(waits=waits, stop=stop)
-        method, keys = self._query
-        arguments = keys, *position, None if waits else 0
-        events, after, skip, is_current = self._session.read(
-            "Dict", self._name, method, arguments, waits=waits, stop=stop
+        read, keys, rest = self._session.read, self._keys, (*position, None if waits else 0)
+        events, after, skip, is_current = (
+            read(DictCalls.changes, self._name, (keys, *rest), waits=waits, stop=stop)
+            if isinstance(keys, str)
+            else read(DictCalls.key_changes, self._name, (keys.key, *rest), waits=waits, stop=stop)
         )
         if self._position is not position:
             return False
         self._position = after, skip
         self._ready += events
-        return bool(is_current)
+        return is_current
 
 
 class DictMirror(Mapping[K, V]):
@@ -823,12 +844,12 @@ class DictMirror(Mapping[K, V]):
         """Return the values of a `copy`."""
         return self.copy().values()
 
-    def _read_all(self) -> dict[Any, bytes]:
+    def _read_all(self) -> dict[StoredKey, bytes]:
         items = self._read()
         with self._session.mutex:
             return items.copy()
 
-    def _read(self) -> dict[Any, bytes]:
+    def _read(self) -> dict[StoredKey, bytes]:
         if self._process is not forks.current() or self._list_new_grants():
             if not IS_BLOCKING:
                 raise UsageError(
@@ -908,10 +929,11 @@ class DictMirror(Mapping[K, V]):
 
     def _download(self) -> None:
         """Replace the copy. Changes are applied after each page, before they leave the history."""
-        copy, start = _Copy(), ""
+        copy = _Copy()
+        start: StoredKey = ""
         while True:
             self._raise_if_failed()
-            rows, following, revision = self._session.read("Dict", self._name, "scan", ("", start))
+            rows, following, revision = self._session.read(DictCalls.scan, self._name, ("", start))
             copy.items.update((key, record[HEADER_BYTES:]) for key, record, _ in rows)
             copy.revision = copy.revision or revision
             if copy.revision != revision:
@@ -943,7 +965,7 @@ class DictMirror(Mapping[K, V]):
         while True:
             sent_at = session.now()
             page, after, skip, is_current = session.read(
-                "Dict", self._name, "changes", ("", after, skip, wait_ms), waits=wait_ms > 0
+                DictCalls.changes, self._name, ("", after, skip, wait_ms), waits=wait_ms > 0
             )
             events += page
             if not skip:
@@ -952,18 +974,18 @@ class DictMirror(Mapping[K, V]):
             copy.apply(events, after)
             if is_current:
                 copy.current_at = max(copy.current_at, sent_at)
-        return bool(is_current)
+        return is_current
 
 
 class _Copy:
     """The encoded keys and values at one revision."""
 
     def __init__(self) -> None:
-        self.items: dict[Any, bytes] = {}
+        self.items: dict[StoredKey, bytes] = {}
         self.revision = 0
         self.current_at = -inf
 
-    def apply(self, events: list[list[Any]], last: int) -> None:
+    def apply(self, events: list[RawEvent], last: int) -> None:
         """Apply the events up to revision `last`, except those that have been applied already."""
         for _, key, value, revision in events:
             if revision <= self.revision:

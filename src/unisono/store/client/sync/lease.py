@@ -22,6 +22,7 @@ from unisono.store.client.remote.requests import CLOSED
 from unisono.store.client.stopping import StopFlag, Stopped, check_stop
 from unisono.store.client.sync.session import Session
 from unisono.store.limits import TTL_SECONDS_MAX
+from unisono.store.wire.calls import LeaseCalls
 
 _REVOKED: Final = "its lease was revoked"
 
@@ -95,10 +96,10 @@ class Lease:
             return False
         if self.is_session:  # its holders must not learn of this after their successors
             session.step(session.core.keeper.lose_holds, state, _REVOKED)
-        was_live = session.command("leases", "", "revoke", (state.id,), alone=True)
+        was_live = session.command(LeaseCalls.revoke, "", (state.id,), alone=True)
         session.step(session.core.keeper.end, state, _REVOKED)
         state.end_reason = _REVOKED if was_live else state.end_reason
-        return bool(was_live)
+        return was_live
 
     def lost(self, *, confirmed: bool = False, stop: StopFlag | None = None) -> str:
         """Wait until this process can no longer be sure that the lease is running.
@@ -148,9 +149,7 @@ class Lease:
             if left is not None and left <= 0:
                 return LEASE_EXPIRED
             try:
-                session.read(
-                    "leases", "", "ended", (state.id,), waits=True, timeout=left, stop=stop
-                )
+                session.read(LeaseCalls.ended, "", (state.id,), waits=True, timeout=left, stop=stop)
                 session.step(session.core.keeper.end, state, LEASE_ENDED)
             except Unavailable:
                 if seconds_left() == 0:
@@ -190,7 +189,8 @@ class Lease:
             state = self._granted = LeaseState(state.id, state.seconds, state.confirmed_at)
             self._keeper = keeper
         if state is not None and not state.seconds:
-            state.seconds = self._session.read("leases", "", "get", (state.id,)) or 0.0
+            seconds = self._session.read(LeaseCalls.get, "", (state.id,))
+            state.seconds = seconds or 0.0
             state.end_reason = "" if state.seconds else LEASE_ENDED
         return state
 
@@ -211,7 +211,7 @@ class Lease:
             return
         loss = hold.loss
         if not (loss or self.is_session or self._blocks):
-            done = session.clean_up("leases", "", "revoke", (hold.lease,), lease=0)
+            done = session.clean_up(LeaseCalls.revoke, "", (hold.lease,), lease=0)
             if error is None or isinstance(error, Exception):
                 session.settle(done)
             loss = LEASE_ENDED if done.result is False else ""
@@ -226,6 +226,6 @@ def grant_lease(session: Session, ttl: float) -> Lease:
             f"invalid ttl {ttl!r}: expected positive seconds, at most {TTL_SECONDS_MAX}"
         )
     sent_at = session.now()
-    lease = Lease(session, session.command("leases", "", "grant", (float(ttl),), alone=True))
+    lease = Lease(session, session.command(LeaseCalls.grant, "", (float(ttl),), alone=True))
     lease._granted = LeaseState(lease.id, ttl, sent_at)
     return lease

@@ -4,10 +4,10 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from math import inf
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypedDict, TypeVar, Unpack, overload
 from weakref import ref
 
 from msgspec.structs import replace
@@ -34,6 +34,7 @@ from unisono.store.client.sync.driver import Driver
 from unisono.store.client.sync.primitives import Event
 from unisono.store.limits import COMMANDS_PER_BATCH_MAX, COMMANDS_WAITING_MAX, OPERATION_BYTES_MAX
 from unisono.store.wire import messages
+from unisono.store.wire.calls import A, CommandType, LeaseCalls, QueryType, QueueCalls, R
 from unisono.store.wire.payloads import capture
 from unisono.store.wire.plain_values import describe_excess, encode_plain
 
@@ -42,6 +43,28 @@ GOODBYE_SECONDS_MAX: Final = 2.0
 CLEAN_UPS_PER_BATCH_MAX: Final = 32
 _LEASED_KINDS: Final = frozenset(("Dict", "Set", "Counter", "Queue"))
 _Request = TypeVar("_Request", bound=Outcome)
+T = TypeVar("T")
+
+
+class WaitOptions(TypedDict, total=False):
+    """What limits the wait for any call."""
+
+    waits: bool
+    timeout: float | None
+    stop: StopFlag | None
+
+
+class ReadOptions(WaitOptions, total=False):
+    """The keywords of `Session.read`."""
+
+    hold: Hold | None
+    is_under_lock: bool
+
+
+class WriteOptions(WaitOptions, total=False):
+    """The keywords of `Session.write`."""
+
+    is_fenced: bool
 
 
 class Completion(Event):
@@ -125,12 +148,19 @@ class Session(Driver):
 
     # -- calls -------------------------------------------------------------------------------------
 
+    @overload
+    def read(
+        self, call: QueryType[A, R], name: str | bytes, arguments: A, **options: Unpack[ReadOptions]
+    ) -> R: ...
+    @overload
+    def read(
+        self, call: QueryType[A, R], name: str | bytes, arguments: A, convert: Callable[[R], T]
+    ) -> T: ...
     def read(
         self,
-        kind: str,
+        call: QueryType[A, R],
         name: str | bytes,
-        method: str,
-        arguments: Sequence[Any] = (),
+        arguments: A,
         convert: Convert = None,
         *,
         waits: bool = False,
@@ -152,8 +182,8 @@ class Session(Driver):
         if len(data) > OPERATION_BYTES_MAX:
             raise describe_excess(len(data))
         deadline, patience = self.find_limits(timeout, waits)
-        query = ClientQuery(deadline, patience, kind, name, method, data, waits)
-        if self.leases_reads and kind in _LEASED_KINDS:
+        query = ClientQuery(deadline, patience, call.kind, name, call.name, data, waits)
+        if self.leases_reads and call.kind in _LEASED_KINDS:
             # A lock's holder must see its predecessor's writes, whatever the clocks do.
             query.is_leased = not (is_under_lock or self.stranded or fences.attached())
         if hold is not None:
@@ -181,33 +211,39 @@ class Session(Driver):
 
     def command(
         self,
-        kind: str,
+        call: CommandType[A, R],
         name: str | bytes,
-        command: str,
-        arguments: tuple[Any, ...] = (),
-        convert: Convert = None,
+        arguments: A,
         *,
         alone: bool = False,
         lease: int = 0,
-        keeps_lease: bool = False,
-        batch_max: int = COMMANDS_PER_BATCH_MAX,
-        window: int = 0,
-        **options: Any,
-    ) -> Any:
-        """Execute a command at most once, after all earlier ones, and return `convert(result)`.
+        **options: Unpack[WriteOptions],
+    ) -> R:
+        """Execute a command like `write`, for a caller that keeps no destination.
 
-        With `lease`, it runs in that session or raises LeaseLost. With `keeps_lease`, the session
-        in which it runs is renewed from then on. `options` are those of `write`.
+        With `lease`, it runs in that session or raises LeaseLost.
         """
-        name, batch_max = encode_name(name), 1 if alone else batch_max
-        to = WriteDestination(kind, name, lease, (), batch_max, keeps_lease, window)
-        return self.write(to, command, arguments, convert, **options)
+        name, batch_max = encode_name(name), 1 if alone else COMMANDS_PER_BATCH_MAX
+        to = WriteDestination(call.kind, name, lease, (), batch_max)
+        return self.write(to, call, arguments, **options)
 
+    @overload
     def write(
         self,
         to: WriteDestination,
-        command: str,
-        arguments: tuple[Any, ...],
+        call: CommandType[A, R],
+        arguments: A,
+        **options: Unpack[WriteOptions],
+    ) -> R: ...
+    @overload
+    def write(
+        self, to: WriteDestination, call: CommandType[A, R], arguments: A, convert: Callable[[R], T]
+    ) -> T: ...
+    def write(
+        self,
+        to: WriteDestination,
+        call: CommandType[A, R],
+        arguments: A,
         convert: Convert = None,
         *,
         is_fenced: bool = True,
@@ -215,7 +251,7 @@ class Session(Driver):
         timeout: float | None = None,
         stop: StopFlag | None = None,
     ) -> Any:
-        """Execute a command like `command`, for a caller that keeps its destination."""
+        """Execute a command at most once, after all earlier ones, and return `convert(result)`."""
         if not forks.IS_CHECKED[0]:
             forks.check()
         if len(self._core.writer.queue) >= COMMANDS_WAITING_MAX:
@@ -229,11 +265,11 @@ class Session(Driver):
                 )
                 raise UsageError(f"{problem}: use unfenced()")
         try:
-            arguments, size = capture(arguments)
+            captured, size = capture(arguments)
         except ClusterError as error:
             return self.refuse(to, error)
         deadline, patience = self.find_limits(timeout, waits)
-        request = Command(deadline, patience, to, command, arguments, size)
+        request = Command(deadline, patience, to, call.name, captured, size)
         return self._call(request if stop is None else self._heed(stop, request), convert)
 
     def refuse(self, to: WriteDestination, error: ClusterError) -> Any:
@@ -243,20 +279,14 @@ class Session(Driver):
         return self._call(request, None)
 
     def clean_up(
-        self,
-        kind: str,
-        name: str | bytes,
-        command: str,
-        arguments: tuple[Any, ...] = (),
-        *,
-        lease: int,
+        self, call: CommandType[A, R], name: str | bytes, arguments: A, *, lease: int
     ) -> Completion:
         """Drive an unfenced command in the background until it commits or the session ends."""
         done = Completion()
-        to = WriteDestination(kind, encode_name(name), lease, (), CLEAN_UPS_PER_BATCH_MAX)
+        to = WriteDestination(call.kind, encode_name(name), lease, (), CLEAN_UPS_PER_BATCH_MAX)
         self._submit(
             Command(
-                inf, inf, to, command, *capture(arguments), is_clean_up=True, notify=done.notify
+                inf, inf, to, call.name, *capture(arguments), is_clean_up=True, notify=done.notify
             )
         )
         return done
@@ -264,8 +294,10 @@ class Session(Driver):
     def acknowledge(self, queue: str, job: int) -> None:
         """Delete a job in the background, in as many sessions as that takes."""
         done = Acknowledgement(self.core.warnings, queue, job)
-        to = WriteDestination("Queue", encode_name(queue), 0, (), CLEAN_UPS_PER_BATCH_MAX)
-        request = Command(inf, inf, to, "discard", *capture((job,)), notify=done.notify)
+        to = WriteDestination(QueueCalls.kind, encode_name(queue), 0, (), CLEAN_UPS_PER_BATCH_MAX)
+        request = Command(
+            inf, inf, to, QueueCalls.discard.name, *capture((job,)), notify=done.notify
+        )
         request.is_clean_up = request.outlives_session = True
         self.step(self.core.defer, request)
 
@@ -282,7 +314,7 @@ class Session(Driver):
         timeout: float | None = None,
         needs_session: bool = False,
         stop: StopFlag | None = None,
-    ) -> Any:
+    ) -> object:
         """Keep the connection going until it is in some state. Raises Unavailable."""
         forks.check()
         request = Condition(*self.find_limits(timeout, waits), is_met, needs_session)
@@ -306,7 +338,7 @@ class Session(Driver):
 
     # -- leases ------------------------------------------------------------------------------------
 
-    def hold(self, **options: Any) -> Hold:
+    def hold(self, **options: Unpack[WaitOptions]) -> Hold:
         """Open the session if necessary, and keep it renewed until the hold is released.
 
         `options` are those of `until`.
@@ -329,7 +361,7 @@ class Session(Driver):
                 raise
             return hold
 
-    def confirm(self, hold: Hold, **options: Any) -> None:
+    def confirm(self, hold: Hold, **options: Unpack[WaitOptions]) -> None:
         """Wait for a renewal that is sent after this call. Raises LeaseLost if the hold is lost."""
         keeper, state = self.core.keeper, hold.state
 
@@ -370,7 +402,7 @@ class Session(Driver):
         """Wait until a majority confirms a read."""
         if timeout is not None and not is_duration(timeout, -inf):
             raise UsageError(f"invalid timeout {timeout!r}: expected a number of seconds, or None")
-        self.read("leases", "", "sync", waits=True, timeout=timeout)
+        self.read(LeaseCalls.sync, "", (), waits=True, timeout=timeout)
 
     def close(self) -> None:
         """Let holders stop, finish the writes, end the session and disconnect, if still open."""
@@ -397,5 +429,5 @@ class Session(Driver):
         if writer.has_callers:
             self.until(lambda: not writer.has_callers or self.lacks_majority)
         if (state := writer.session) is not None:
-            done = self.clean_up("leases", "", "close", lease=state.id)
+            done = self.clean_up(LeaseCalls.close, "", (), lease=state.id)
             self.settle(done, GOODBYE_SECONDS_MAX)

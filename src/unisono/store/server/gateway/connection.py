@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from functools import partial
 from math import inf
 from types import CoroutineType
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
@@ -39,14 +39,15 @@ from unisono.store.server.gateway import budget
 from unisono.store.server.gateway.budget import Identity
 from unisono.store.server.gateway.host import Host
 from unisono.store.server.gateway.writes import Writes
-from unisono.store.server.queries import Need, Query, find_handler
+from unisono.store.server.queries import Query, find_handler
 from unisono.store.server.watches import Waiters, complete, release_all
 from unisono.store.wire import messages
+from unisono.store.wire.calls import Need
 from unisono.store.wire.payloads import encode_error, encode_value
 from unisono.store.wire.plain_values import check_client_batch, decode_unchecked
 
 _READ: Final = Need.READ
-Accepted: TypeAlias = tuple[messages.Read, Callable[..., Any], int, float | None]
+Accepted: TypeAlias = tuple[messages.Read, Callable[..., object], int, float | None]
 """A read, its handler, the value of `Writes.finished` from which it may run, and when it arrived.
 
 Administrative requests are not timed, so that monitoring does not measure itself.
@@ -499,7 +500,7 @@ class Reads:
         self._executor = peer.host.member.driver.core.state.executor
         self._now = peer.host.stopwatch.now
         self._loop = asyncio.get_running_loop()
-        self._open: dict[int, messages.Read | asyncio.Task[Any]] = {}
+        self._open: dict[int, messages.Read | asyncio.Task[None]] = {}
         self.woken: OrderedDict[int, Waiters] = OrderedDict()
         self._step_started_at = 0.0
 
@@ -572,7 +573,7 @@ class Reads:
             if self.ready and self._host.stopwatch.start() > ends_at:
                 return
 
-    def _run(self, read: messages.Read, function: Callable[..., Any]) -> None:
+    def _run(self, read: messages.Read, function: Callable[..., object]) -> None:
         try:
             arguments = self._decode_arguments(read.arguments)
             query = self._peer.create_query(read.kind, read.name)
@@ -584,7 +585,7 @@ class Reads:
         except Exception as error:  # noqa: BLE001  # re-raised in the client
             self._fail(read.id, error)
 
-    def _decode_arguments(self, data: bytes) -> list[Any]:
+    def _decode_arguments(self, data: bytes) -> list[object]:
         try:
             check_client_batch(data)
             return [*decode_unchecked(data)]
@@ -592,7 +593,7 @@ class Reads:
             self._host.counters["malformed_messages"] += 1
             raise UsageError(f"invalid arguments: {error}") from None
 
-    def _queue_answer(self, request: int, value: Any) -> None:
+    def _queue_answer(self, request: int, value: object) -> None:
         try:
             data = encode_value(value, room=RESULT_BYTES_MAX)
         except ClusterError:
@@ -624,7 +625,9 @@ class Reads:
 
     # -- long polls --------------------------------------------------------------------------------
 
-    def _start_poll(self, read: messages.Read, poll: Coroutine[Any, Any, Any], topics: int) -> None:
+    def _start_poll(
+        self, read: messages.Read, poll: Coroutine[object, None, object], topics: int
+    ) -> None:
         identity = self._peer.identity
         size = budget.POLL_OVERHEAD_BYTES * topics
         size += budget.DECODED_BYTES_PER_BYTE * len(read.arguments)
@@ -637,7 +640,7 @@ class Reads:
             task = self._open[read.id] = self._loop.create_task(self._poll(read.id, poll))
         task.add_done_callback(partial(self._on_poll_done, poll, size))
 
-    async def _poll(self, request: int, poll: Coroutine[Any, Any, Any]) -> None:
+    async def _poll(self, request: int, poll: Coroutine[object, None, object]) -> None:
         with self._peer.guard():
             try:
                 self._queue_answer(request, await poll)
@@ -647,7 +650,9 @@ class Reads:
         if self._open.get(request) is asyncio.current_task():
             del self._open[request]
 
-    def _on_poll_done(self, poll: Coroutine[Any, Any, Any], size: int, _task: object) -> None:
+    def _on_poll_done(
+        self, poll: Coroutine[object, None, object], size: int, _task: object
+    ) -> None:
         poll.close()  # the task may have been cancelled before it started
         self._peer.identity.poll_bytes -= size
 

@@ -19,13 +19,13 @@ from unisono.store.server.gateway import budget
 from unisono.store.server.gateway.host import Requester
 from unisono.store.server.lease_expiry import Notices
 from unisono.store.server.member import Execution
-from unisono.store.server.queries import Need, Query
-from unisono.store.state import lock_table
+from unisono.store.server.queries import Query
 from unisono.store.state.lease_records import LeaseRecord, Outcome
 from unisono.store.state.leases import check_seconds, derive_verifier
 from unisono.store.state.object_table import BUILTIN_TYPES
 from unisono.store.state.operations import ClientWrite, Connect
 from unisono.store.wire import messages
+from unisono.store.wire.calls import LeaseCalls, LockCalls, Need, ObjectCalls
 from unisono.store.wire.messages import Write
 from unisono.store.wire.payloads import RESULT_LOST, decode_runs, encode_error, encode_value
 from unisono.store.wire.permissions import show_name
@@ -284,20 +284,22 @@ def _authorize_write(query: Query, write: Write) -> None:
 
     A write has one kind and one name, however many commands it holds.
     """
-    if write.kind == "leases" or not write.runs:
+    if write.kind == LeaseCalls.kind or not write.runs:
         return  # the lease table checks ownership, which may change while a write is in flight
     if write.kind in DATA_KINDS:
         query.require(Need.WRITE, "change an object")
-    elif write.kind == lock_table.KIND:
+    elif write.kind == LockCalls.kind:
         _authorize_lock(query, write)
-    elif write.kind == "objects":
+    elif write.kind == ObjectCalls.kind:
         _authorize_deletion(query)
     else:
         query.administer(f"write to {write.kind!r}", write.name)
 
 
 def _authorize_lock(query: Query, write: Write) -> None:
-    breaks = [flags for command, _, flags in decode_runs(write.runs) if command == "break"]
+    breaks = [
+        flags for command, _, flags in decode_runs(write.runs) if command == LockCalls.break_.name
+    ]
     if breaks:
         is_forced = any(map(any, breaks))
         query.administer("forcibly break lock" if is_forced else "break lock", write.name)
@@ -307,7 +309,7 @@ def _authorize_lock(query: Query, write: Write) -> None:
 
 def _authorize_deletion(query: Query) -> None:
     """Raise PermissionDenied unless the client may delete an object, and log the request."""
-    query.require(Need.WRITE, "delete an object")
+    query.require(ObjectCalls.delete.needs, "delete an object")
     client = query.client
     if query.name.startswith(client.permissions.admin):
         query.administer("delete object", query.name)

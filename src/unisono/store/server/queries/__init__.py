@@ -5,25 +5,25 @@ It runs after a read barrier, must not change the catalog, and returns a bounded
 For a long poll it returns a coroutine instead, which is cancelled if the client leaves. Whatever it
 raises is raised in the client.
 
-Each handler declares the permission that it `needs`. One that does not is for administrators only.
+Its declaration in `wire.calls` has the permission and the format level that it needs.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Callable, Hashable
-from enum import Enum, auto
-from functools import cache
+from collections.abc import Awaitable, Callable, Hashable
+from functools import cache, partial
 from importlib import import_module
 from pkgutil import iter_modules
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias, TypeVar, TypeVarTuple
 
 from msgspec import Struct
 
 from unisono._base.errors import UsageError
 from unisono.replication.levels import RAISE_ADVICE
 from unisono.store.server.watches import Release, release_all
+from unisono.store.wire.calls import Declaration, Need, QueryType
 from unisono.store.wire.permissions import show_name
 
 if TYPE_CHECKING:
@@ -31,20 +31,10 @@ if TYPE_CHECKING:
     from unisono.store.server.member import Member
     from unisono.store.state.catalog import Catalog
 
-F = TypeVar("F", bound=Callable[..., Any])
-
-
-class Need(Enum):
-    """The permission without which a query is refused."""
-
-    ANYONE = auto()
-    """None. The handler must reveal only names that the client `may_read`, and change nothing."""
-    READ = auto()
-    """This and the next two apply to the name in the request."""
-    WRITE = auto()
-    ADMIN = auto()
-    CLUSTER = auto()
-    """Administration of all names. Like `ADMIN`, it is logged."""
+F = TypeVar("F", bound=Callable[..., object])
+R = TypeVar("R")
+Ts = TypeVarTuple("Ts")
+Answer: TypeAlias = R | Awaitable[R]
 
 
 class Query(Struct, eq=False):
@@ -79,12 +69,6 @@ class Query(Struct, eq=False):
         if not target.startswith(getattr(self.client.permissions, level)):
             raise self.member.audit.deny(self.client, action, level, target or None)
 
-    def require_level(self, level: int, what: str) -> None:
-        """Raise UsageError below a format level, where a failover could reach an older member."""
-        if self.catalog.level < level:
-            problem = f"needs format level {level}, but the cluster uses level {self.catalog.level}"
-            raise UsageError(f"{what} {problem}: {RAISE_ADVICE}")
-
     def administer(self, action: str, name: bytes | None = None) -> None:
         """Log an administrative action on a name, or else the cluster. Raises PermissionDenied."""
         self.require(Need.CLUSTER if name is None else Need.ADMIN, action, name)
@@ -111,7 +95,7 @@ class Query(Struct, eq=False):
 class Handler(NamedTuple):
     """A registered query."""
 
-    function: Callable[..., Any]
+    function: Callable[..., object]
     needs_majority: bool
     needs: Need
 
@@ -120,15 +104,26 @@ _HANDLERS: Final[dict[tuple[str, str], Handler]] = {}
 
 
 def answers(
-    kind: str, method: str, *, needs: Need = Need.CLUSTER, needs_majority: bool = True
-) -> Callable[[F], F]:
+    call: QueryType[tuple[*Ts], R], *, needs_majority: bool = True
+) -> Callable[[Callable[[Query, *Ts], Answer[R]]], Callable[[Query, *Ts], Answer[R]]]:
     """Register a handler. Unless it `needs_majority`, local clients skip the read barrier."""
+    return partial(register, call, needs_majority=needs_majority)
 
-    def register(function: F) -> F:
-        _HANDLERS[kind, method] = Handler(function, needs_majority, needs)
-        return function
 
-    return register
+def register(call: Declaration, function: F, *, needs_majority: bool = True) -> F:
+    """Do the work of `answers`, for a function whose types have been checked elsewhere."""
+    guarded = partial(_require_level, call, function) if call.level else function
+    _HANDLERS[call.kind, call.name] = Handler(guarded, needs_majority, call.needs)
+    return function
+
+
+def _require_level(
+    call: Declaration, function: Callable[..., object], query: Query, *arguments: object
+) -> object:
+    if (level := query.catalog.level) < call.level:
+        problem = f"needs format level {call.level}, but the cluster uses level {level}"
+        raise UsageError(f"{call.feature or f'{call.kind}.{call.name}'} {problem}: {RAISE_ADVICE}")
+    return function(query, *arguments)
 
 
 @cache

@@ -10,11 +10,12 @@ from msgspec import msgpack
 from unisono._base.errors import ClusterTimeout, PermissionDenied, Unavailable
 from unisono.replication.admin import REQUESTS, describe_call, parse_request
 from unisono.store.server.admin.live import caller
-from unisono.store.server.queries import Need, Query, answers
+from unisono.store.server.queries import Query, answers
+from unisono.store.wire.calls import AdminCalls
 from unisono.store.wire.plain_values import encode
 
 
-@answers("admin", "store", needs=Need.ANYONE, needs_majority=False)
+@answers(AdminCalls.store, needs_majority=False)
 async def _administer(query: Query, *request: object) -> bytes:
     method, arguments, timeout = parse_request(request)
     if REQUESTS[method].is_restricted:
@@ -42,7 +43,7 @@ def _require_owner(query: Query) -> None:
         )
 
 
-@answers("admin", "ring", needs=Need.ANYONE, needs_majority=False)
+@answers(AdminCalls.ring, needs_majority=False)
 async def _describe_ring(query: Query, diagnosis: object) -> bytes:
     status = await query.member.host.node.status(diagnosis=diagnosis is True)
     if not query.may_read(""):  # the names of groups may reveal other clients' work

@@ -7,17 +7,17 @@ client, so they reveal neither its owner nor what it holds.
 from bisect import bisect_left
 from collections.abc import Iterator
 from itertools import islice
-from typing import Any
 
 from unisono._base.errors import UsageError
 from unisono.store import limits
-from unisono.store.server.queries import Need, Query, answers
+from unisono.store.server.queries import Query, answers
 from unisono.store.state.catalog import Catalog
 from unisono.store.state.leases import ENDED
 from unisono.store.state.lock_table import KIND, Key, LockQueue, Ticket
+from unisono.store.wire.calls import HolderRow, LeaseCalls, LockCalls, LockRow, as_row
 
 
-@answers(KIND, "grant", needs=Need.WRITE)
+@answers(LockCalls.grant)
 async def wait_for_grant(query: Query, lease: object, number: object) -> int:
     """Return a ticket's fencing token once it has one, or 0 if it is broken or gone."""
     key = _check_key(lease, number)
@@ -28,7 +28,7 @@ async def wait_for_grant(query: Query, lease: object, number: object) -> int:
     return ticket.token
 
 
-@answers(KIND, "passed", needs=Need.WRITE)
+@answers(LockCalls.passed)
 async def wait_at_barrier(query: Query, lease: object, number: object) -> bool:
     """Return True once a party's barrier has opened, or False if the party was dropped first."""
     key = _check_key(lease, number)
@@ -37,14 +37,14 @@ async def wait_at_barrier(query: Query, lease: object, number: object) -> bool:
     return key in query.catalog.locks.passed
 
 
-@answers(KIND, "holders", needs=Need.READ)
-def list_holders(query: Query) -> list[Any]:
+@answers(LockCalls.holders)
+def list_holders(query: Query) -> list[HolderRow]:
     """Return the holders of a lock."""
     return describe_holders(query.catalog, query.catalog.locks.queues.get(query.name))[0]
 
 
-@answers(KIND, "watch", needs=Need.READ)
-async def watch_holders(query: Query, known: object) -> list[Any]:
+@answers(LockCalls.watch)
+async def watch_holders(query: Query, known: object) -> tuple[list[int], list[HolderRow]]:
     """Return a version and the holders of a lock, once the version differs from `known`."""
     while True:
         queue = query.catalog.locks.queues.get(query.name)
@@ -55,26 +55,26 @@ async def watch_holders(query: Query, known: object) -> list[Any]:
             else []
         )
         if version != known:
-            return [version, list_holders(query)]
+            return as_row((version, describe_holders(query.catalog, queue)[0]))
         await query.changed((KIND, query.name))
 
 
-@answers(KIND, "list", needs=Need.ANYONE)
-def list_locks(query: Query, start: object) -> list[Any]:
+@answers(LockCalls.list_)
+def list_locks(query: Query, start: object) -> tuple[list[LockRow], bytes | None]:
     """Return a page of the locks whose names begin with the query's, and where the next starts."""
     if type(start) is not bytes:
         raise UsageError(f"invalid start of a page: {start!r:.40}")
     table, size = query.catalog.locks, 0
-    rows: list[Any] = []
+    rows: list[LockRow] = []
     for name in list_readable(query, start):
         if len(rows) == limits.LOCK_PAGE_ROWS or size >= limits.LOCK_PAGE_BYTES:
-            return [rows, name]
+            return as_row((rows, name))
         queue = table.queues[name]
         holders, holder_bytes = describe_holders(query.catalog, queue)
         is_shared = next(iter(queue.holders or queue.waiters)).is_shared
-        rows.append([name, queue.permits, is_shared, holders, len(queue.waiters)])
+        rows.append(as_row((name, queue.permits, is_shared, holders, len(queue.waiters))))
         size += holder_bytes
-    return [rows, None]
+    return as_row((rows, None))
 
 
 def list_readable(query: Query, start: bytes) -> Iterator[bytes]:
@@ -91,14 +91,14 @@ def list_readable(query: Query, start: bytes) -> Iterator[bytes]:
 
 def describe_holders(
     catalog: Catalog, queue: LockQueue | None, count: int | None = None
-) -> tuple[list[Any], int]:
+) -> tuple[list[HolderRow], int]:
     """Return a row for each of the oldest holders, and the total size of their tickets."""
     holders = [*islice(queue.holders, count or limits.HOLDERS_LISTED_MAX)] if queue else []
     rows = []
     for each in holders:
         owner = catalog.leases.find(each.key[0]) or catalog.leases.ending[each.key[0]]
         who = owner.identity, owner.host
-        rows.append([each.token, each.value, *each.process, each.is_broken, *who])
+        rows.append(as_row((each.token, each.value, *each.process, each.is_broken, *who)))
     return rows, sum(each.size for each in holders)
 
 
@@ -114,20 +114,20 @@ def _check_key(lease: object, number: object) -> Key:
     return lease, number
 
 
-@answers("leases", "get", needs=Need.ANYONE)
+@answers(LeaseCalls.get)
 def get_seconds(query: Query, lease: int) -> float | None:
     """Return the length of a lease, or None if it has ended."""
     record = query.catalog.leases.find(lease)
     return None if record is None else record.seconds
 
 
-@answers("leases", "ended", needs=Need.ANYONE)
+@answers(LeaseCalls.ended)
 async def wait_for_end(query: Query, lease: int) -> None:
     """Wait until a lease has ended."""
     while query.catalog.leases.find(lease):
         await query.changed((ENDED, lease))
 
 
-@answers("leases", "sync", needs=Need.ANYONE)
+@answers(LeaseCalls.sync)
 def pass_barrier(_query: Query) -> None:
     """Do nothing besides the read barrier."""

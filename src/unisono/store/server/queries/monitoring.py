@@ -28,9 +28,10 @@ from unisono.store.server.admin.overview import (
     QueueSummary,
 )
 from unisono.store.server.member import Member
-from unisono.store.server.queries import Need, Query, answers
+from unisono.store.server.queries import Query, answers
 from unisono.store.server.queries.locks import describe_holders, list_readable
 from unisono.store.state.job_queue import JobCounts
+from unisono.store.wire.calls import AdminCalls
 from unisono.store.wire.payloads import LockHolder
 
 HOLDERS_MAX: Final = 8
@@ -40,7 +41,7 @@ VIEW_CHANGE_SECONDS_MAX: Final = 0.5
 """Less than the time after which a client leaves a member that has no majority."""
 
 
-@answers("admin", "overview", needs=Need.ANYONE, needs_majority=False)
+@answers(AdminCalls.overview, needs_majority=False)
 async def _answer(query: Query) -> bytes:
     await query.member.capacity.refresh()
     status = await measure_replica(query.member.driver)

@@ -3,16 +3,16 @@
 import asyncio
 from contextlib import ExitStack
 from functools import partial
-from typing import Any
 
 from unisono._base.errors import UsageError
 from unisono.store.limits import QUEUES_PER_WAIT_MAX
-from unisono.store.server.queries import Need, Query, answers
+from unisono.store.server.queries import Answer, Query, answers, register
 from unisono.store.server.watches import IdleConsumers, Watches, read_changes
 from unisono.store.state.commands import QuerySpec
 from unisono.store.state.dictionary import FIRST_REVISION, WatchHistory
 from unisono.store.state.job_queue import READY
 from unisono.store.state.object_table import BUILTIN_TYPES
+from unisono.store.wire.calls import DictCalls, EventPage, Need, QueueCalls, RawEvent, as_row
 from unisono.store.wire.keys import (
     OneKey,
     Selection,
@@ -23,16 +23,16 @@ from unisono.store.wire.keys import (
 )
 
 
-def _run_query(spec: QuerySpec, query: Query, *arguments: Any) -> Any:
+def _run_query(spec: QuerySpec, query: Query, *arguments: object) -> object:
     if spec.reads_clock:
         arguments = query.member.key_expiry.estimate_ms(query.name), *arguments
     return spec.function(query.catalog.read_builtin(query.kind, query.name), *arguments)
 
 
 def _register_queries() -> None:
-    for kind, cls in BUILTIN_TYPES.items():
-        for name, spec in cls.queries.items():
-            answers(kind, name, needs=Need.READ)(partial(_run_query, spec))
+    for cls in BUILTIN_TYPES.values():
+        for spec in cls.queries.values():
+            register(spec.call, partial(_run_query, spec))
 
 
 _register_queries()
@@ -44,43 +44,49 @@ def _find_history(query: Query) -> WatchHistory:
     return history
 
 
-@answers("Dict", "changes", needs=Need.READ)
-def _changes(query: Query, prefix: str, after: int, skip: int, wait_ms: int | None) -> Any:
+@answers(DictCalls.changes)
+def _changes(
+    query: Query, prefix: str, after: int, skip: int, wait_ms: int | None
+) -> Answer[EventPage]:
     """Answer a watch of a prefix."""
     return _read_or_wait(query, check_prefix(prefix), after, skip, wait_ms)
 
 
-@answers("Dict", "key_changes", needs=Need.READ)
-def _key_changes(query: Query, key: StoredKey, after: int, skip: int, wait_ms: int | None) -> Any:
+@answers(DictCalls.key_changes)
+def _key_changes(
+    query: Query, key: StoredKey, after: int, skip: int, wait_ms: int | None
+) -> Answer[EventPage]:
     """Answer a watch of one key."""
-    query.require_level(5, "a watch of one key")
     validate_key(key)
     return _read_or_wait(query, OneKey(key), after, skip, wait_ms)
 
 
-def _read_or_wait(query: Query, keys: Selection, after: int, skip: int, wait_ms: int | None) -> Any:
+def _read_or_wait(
+    query: Query, keys: Selection, after: int, skip: int, wait_ms: int | None
+) -> Answer[EventPage]:
     """Return a page as `read_changes` does. Wait up to `wait_ms` if there is nothing to report."""
     for name, number in ("after", after), ("skip", skip), ("wait_ms", wait_ms or 0):
         validate_number(name, number, 0)
     page = read_changes(_find_history(query), keys, max(after, FIRST_REVISION), skip)
     if page.events or not page.is_current or wait_ms == 0:
-        return [*page]
+        return as_row(page)
     return _wait_for_changes(query, keys, page.after, wait_ms / 1000 if wait_ms else None)
 
 
-@answers("Dict", "wait_for_key", needs=Need.READ)
-def _wait_for_key(query: Query, key: str, wait_ms: int) -> Any:
+@answers(DictCalls.wait_for_key)
+def _wait_for_key(query: Query, key: str, wait_ms: int) -> Answer[EventPage]:
     """Answer like `changes` from now on, but report a key that exists as having just been put."""
     state = query.catalog.read_builtin(query.kind, query.name)
     revision = state.history.revision
     if (value := state.get(key)) is None:
         return _changes(query, key, revision, 0, wait_ms)
-    return [[["put", key, value, revision]], revision, 0, True]
+    event: RawEvent = "put", key, value, revision
+    return as_row(([as_row(event)], revision, 0, True))
 
 
 async def _wait_for_changes(
     query: Query, keys: Selection, after: int, seconds: float | None
-) -> list[Any]:
+) -> EventPage:
     """Return the next page once there are events or progress to report, or after `seconds`."""
     if _find_history(query).revision == after:
         tables = query.member.key_watches
@@ -91,7 +97,7 @@ async def _wait_for_changes(
             )
         after = max(after, await tables[query.name].wait(keys, seconds))
         await query.take_turn()
-    return [*read_changes(_find_history(query), keys, after, 0)]
+    return as_row(read_changes(_find_history(query), keys, after, 0))
 
 
 def _list_queues(query: Query, others: tuple[bytes, ...]) -> list[bytes]:
@@ -103,7 +109,7 @@ def _list_queues(query: Query, others: tuple[bytes, ...]) -> list[bytes]:
     return [query.name, *others]
 
 
-@answers("Queue", "find_ready", needs=Need.WRITE)
+@answers(QueueCalls.find_ready)
 def _find_ready(query: Query, *others: bytes) -> int | None:
     """Return the position of the first of the queues that has a ready job, if any."""
     for position, name in enumerate(_list_queues(query, others)):
@@ -112,9 +118,9 @@ def _find_ready(query: Query, *others: bytes) -> int | None:
     return None
 
 
-@answers("Queue", "wait", needs=Need.WRITE)
-@answers("Queue", "wait_alone", needs=Need.WRITE, needs_majority=False)
-def _wait(query: Query, *others: bytes) -> Any:
+@answers(QueueCalls.wait)
+@answers(QueueCalls.wait_alone, needs_majority=False)
+def _wait(query: Query, *others: bytes) -> Answer[int]:
     """Wait until it is the caller's turn to reserve a job, and return the position of its queue.
 
     The answer is only a hint, since the reservation is a write. The read barrier just keeps a

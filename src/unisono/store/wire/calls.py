@@ -1,0 +1,251 @@
+"""The commands and queries of the store, each with its arguments, result, level and permission.
+
+Clients pass a declaration to their `Session`, and members pass it to the decorator of the function
+that implements it. mypy checks both against its type, so neither has to import the other. The types
+do not protect a member from a hostile client: each function still validates its arguments.
+
+The names and arguments of commands are stored in the log, so their layout is fixed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from enum import Enum, auto
+from typing import ClassVar, Generic, Literal, TypeAlias, TypeVar, cast
+
+from unisono.store.wire.keys import StoredKey
+
+A = TypeVar("A", bound=tuple[object, ...])
+R = TypeVar("R")
+R_co = TypeVar("R_co", covariant=True)
+
+
+class Need(Enum):
+    """The permission without which a call is refused."""
+
+    ANYONE = auto()
+    """None. A query must reveal only names that the client `may_read`, and change nothing."""
+    READ = auto()
+    """This and the next two apply to the name in the request."""
+    WRITE = auto()
+    ADMIN = auto()
+    CLUSTER = auto()
+    """Administration of all names. Like `ADMIN`, it is logged."""
+
+
+class Declaration:
+    """A call. In a class, it gets the `kind` of that class and the name of its attribute.
+
+    Args:
+        needs: The permission. By default, a command needs `WRITE` and a query `CLUSTER`.
+        level: The format level that introduces it. It is refused below that, because members that
+            lack a command would diverge, and a failover could take a query to one that lacks it.
+        feature: What the refusal of a query below its level calls it.
+    """
+
+    __slots__ = ("feature", "kind", "level", "name", "needs")
+    _default_need: ClassVar[Need]
+
+    def __init__(self, needs: Need | None = None, *, level: int = 0, feature: str = "") -> None:
+        self.needs, self.level, self.feature = needs or self._default_need, level, feature
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self.kind: str = vars(owner)["kind"]
+        self.name = name.removesuffix("_")
+
+
+class CommandType(Declaration, Generic[A, R_co]):
+    """A call that every member executes in log order. Its parameters are arguments and result."""
+
+    __slots__ = ()
+    _default_need = Need.WRITE
+
+
+class QueryType(Declaration, Generic[A, R_co]):
+    """A call that a single member answers. Its parameters are those of `CommandType`."""
+
+    __slots__ = ()
+    _default_need = Need.CLUSTER
+
+
+as_row = cast("Callable[[A], A]", list)
+"""Turn a tuple into the list that the wire has for it, and keep the types of its fields."""
+
+# -- Objects ---------------------------------------------------------------------------------------
+
+Expiry: TypeAlias = Sequence[int | None]
+"""A TTL in milliseconds and a lease, of which exactly one is None."""
+KeyRow: TypeAlias = tuple[StoredKey, bytes, float | None]
+"""A key, its record, and the seconds that remain of its TTL."""
+EventKind: TypeAlias = Literal["put", "delete", "expire"]
+RawEvent: TypeAlias = tuple[EventKind, StoredKey, bytes | None, int]
+"""A `KeyEvent` whose key and value have not been decoded."""
+EventPage: TypeAlias = tuple[list[RawEvent], int, int, bool]
+"""Some events, the `after` and `skip` that follow them, and whether they are the latest."""
+ScanPage: TypeAlias = tuple[list[R], StoredKey | None, int]
+"""Some rows, the start of the next page if there is one, and the revision."""
+KeyWrite: TypeAlias = tuple[StoredKey, bytes, int | None, int | None, int | None]
+"""A key, its value, the fields of an `Expiry`, and the revision that it must have."""
+Transaction: TypeAlias = tuple[
+    dict[StoredKey, int], dict[StoredKey, bytes], dict[StoredKey, Expiry], dict[StoredKey, None]
+]
+"""The required revisions, the values to put, the new expiries, and the keys to delete."""
+Deleted: TypeAlias = tuple[int, tuple[str, int] | None]
+"""The number of keys, and the `start` and `until` of the next step if there has to be one."""
+
+
+class DictCalls:
+    """Implemented by `DictState`, and in `server.queries.objects` if they wait."""
+
+    kind = "Dict"
+    get: QueryType[tuple[StoredKey], bytes | None] = QueryType(Need.READ)
+    get_many: QueryType[tuple[list[StoredKey]], list[bytes | None]] = QueryType(Need.READ)
+    get_aging: QueryType[tuple[list[StoredKey]], list[tuple[bytes | None, bool]]] = QueryType(
+        Need.READ
+    )
+    entry: QueryType[tuple[StoredKey], KeyRow | None] = QueryType(Need.READ)
+    contains: QueryType[tuple[StoredKey], bool] = QueryType(Need.READ)
+    count: QueryType[tuple[str], int] = QueryType(Need.READ)
+    revision: QueryType[tuple[()], int] = QueryType(Need.READ)
+    scan: QueryType[tuple[str, StoredKey], ScanPage[KeyRow]] = QueryType(Need.READ)
+    scan_keys: QueryType[tuple[str, StoredKey], tuple[list[StoredKey], StoredKey | None]] = (
+        QueryType(Need.READ)
+    )
+    changes: QueryType[tuple[str, int, int, int | None], EventPage] = QueryType(Need.READ)
+    key_changes: QueryType[tuple[StoredKey, int, int, int | None], EventPage] = QueryType(
+        Need.READ, level=5, feature="a watch of one key"
+    )
+    wait_for_key: QueryType[tuple[str, int], EventPage] = QueryType(Need.READ)
+
+    put: CommandType[KeyWrite, int | None] = CommandType()
+    update: CommandType[tuple[dict[StoredKey, bytes]], None] = CommandType()
+    transaction: CommandType[Transaction, int | None] = CommandType()
+    increment: CommandType[tuple[StoredKey, int, int | None, bool], int | None] = CommandType()
+    delete: CommandType[tuple[StoredKey, int | None], bool] = CommandType()
+    pop: CommandType[tuple[StoredKey], bytes | None] = CommandType()
+    clear: CommandType[tuple[()], int] = CommandType()
+    delete_prefix: CommandType[tuple[str, str, int], Deleted] = CommandType()
+    set_limits: CommandType[tuple[int | None, int | None, bool], bool] = CommandType()
+    evict: CommandType[tuple[()], bool] = CommandType()
+    use: CommandType[tuple[dict[StoredKey, None]], None] = CommandType()
+    expire: CommandType[tuple[StoredKey, int], bool] = CommandType()
+
+
+class SetCalls:
+    """Implemented by `SetState`."""
+
+    kind = "Set"
+    contains: QueryType[tuple[StoredKey], bool] = QueryType(Need.READ)
+    count: QueryType[tuple[()], int] = QueryType(Need.READ)
+    scan: QueryType[tuple[str, StoredKey], ScanPage[StoredKey]] = QueryType(Need.READ)
+
+    add: CommandType[tuple[StoredKey], bool] = CommandType()
+    discard: CommandType[tuple[StoredKey], bool] = CommandType()
+    clear: CommandType[tuple[()], None] = CommandType()
+
+
+class CounterCalls:
+    """Implemented by `CounterState`."""
+
+    kind = "Counter"
+    get: QueryType[tuple[()], int] = QueryType(Need.READ)
+    add: CommandType[tuple[int], int] = CommandType()
+
+
+NewJob: TypeAlias = tuple[bytes, int, int, int, int]
+"""The value, the delay in milliseconds, the attempts, the back-off and the priority."""
+KeyedJob: TypeAlias = tuple[StoredKey, bytes, int, int, int, int]
+"""A key, and the fields of a `NewJob`."""
+JobRow: TypeAlias = tuple[int, bytes | None, int, str]
+"""A job's ID, its value unless that is too large for the reply, its attempt and its last error."""
+JobPage: TypeAlias = tuple[list[JobRow], int | None]
+"""Some jobs, and the start of the next page if there is one."""
+
+
+class QueueCalls:
+    """Implemented by `QueueState`, and in `server.queries.objects` if they span queues."""
+
+    kind = "Queue"
+    count: QueryType[tuple[bool], int] = QueryType(Need.READ)
+    value: QueryType[tuple[int, int], bytes | None] = QueryType(Need.READ)
+    waiting: QueryType[tuple[int], JobPage] = QueryType(Need.READ)
+    reserved: QueryType[tuple[int], JobPage] = QueryType(Need.READ)
+    failed: QueryType[tuple[int], JobPage] = QueryType(Need.READ)
+    find_ready: QueryType[tuple[bytes, ...], int | None] = QueryType(Need.WRITE)
+    wait: QueryType[tuple[bytes, ...], int] = QueryType(Need.WRITE)
+    wait_alone: QueryType[tuple[bytes, ...], int] = QueryType(Need.WRITE)
+
+    put: CommandType[NewJob, int] = CommandType()
+    follow_up: CommandType[NewJob, int] = CommandType()
+    put_with_key: CommandType[KeyedJob, tuple[int, bool]] = CommandType(level=5)
+    follow_up_with_key: CommandType[KeyedJob, tuple[int, bool]] = CommandType(level=5)
+    set_limits: CommandType[tuple[int | None, int | None], None] = CommandType()
+    retry: CommandType[tuple[int], bool] = CommandType()
+    discard: CommandType[tuple[int], bool] = CommandType()
+    purge: CommandType[tuple[bool, int | None], tuple[int, int | None]] = CommandType()
+    reserve: CommandType[tuple[int, int | None], JobRow | None] = CommandType()
+    take: CommandType[tuple[list[int], int | None], list[JobRow]] = CommandType()
+    release: CommandType[tuple[int, int, bytes, bool], None] = CommandType()
+    fail: CommandType[tuple[int, bytes, bool], None] = CommandType()
+    postpone: CommandType[tuple[int, bytes], None] = CommandType()
+
+
+# The same commands without the arguments that have defaults, which keeps the log small.
+PUT_VALUE = cast("CommandType[tuple[StoredKey, bytes], int | None]", DictCalls.put)
+BEGIN_DELETION = cast("CommandType[tuple[str], Deleted]", DictCalls.delete_prefix)
+RELEASE_UNTOUCHED = cast("CommandType[tuple[int], None]", QueueCalls.release)
+
+# -- The tables of the catalog ---------------------------------------------------------------------
+
+HolderRow: TypeAlias = tuple[int, bytes, int, int, bool, str, str]
+"""A `LockHolder` whose value has not been decoded."""
+LockRow: TypeAlias = tuple[bytes, int, bool, list[HolderRow], int]
+"""A lock's name, its permits, whether it is shared, its holders and its number of waiters."""
+
+
+class LockCalls:
+    """Implemented by `LockTable` and in `server.queries.locks`."""
+
+    kind = "locks"
+    grant: QueryType[tuple[int, int], int] = QueryType(Need.WRITE)
+    passed: QueryType[tuple[int, int], bool] = QueryType(Need.WRITE)
+    holders: QueryType[tuple[()], list[HolderRow]] = QueryType(Need.READ)
+    watch: QueryType[tuple[list[int] | None], tuple[list[int], list[HolderRow]]] = QueryType(
+        Need.READ
+    )
+    list_: QueryType[tuple[bytes], tuple[list[LockRow], bytes | None]] = QueryType(Need.ANYONE)
+
+    enter: CommandType[tuple[int, int, bool, bytes, bool], int | None] = CommandType()
+    arrive: CommandType[tuple[int, int], bool] = CommandType()
+    leave: CommandType[tuple[int], None] = CommandType()
+    break_: CommandType[tuple[bool], bool] = CommandType(Need.ADMIN)
+
+
+class LeaseCalls:
+    """Implemented by `Catalog`, which checks who owns a lease, and in `server.queries.locks`."""
+
+    kind = "leases"
+    get: QueryType[tuple[int], float | None] = QueryType(Need.ANYONE)
+    ended: QueryType[tuple[int], None] = QueryType(Need.ANYONE)
+    sync: QueryType[tuple[()], None] = QueryType(Need.ANYONE)
+
+    grant: CommandType[tuple[float], int] = CommandType(Need.ANYONE)
+    renew: CommandType[tuple[int], float] = CommandType(Need.ANYONE)
+    revoke: CommandType[tuple[int], bool] = CommandType(Need.ANYONE)
+    close: CommandType[tuple[()], None] = CommandType(Need.ANYONE)
+
+
+class ObjectCalls:
+    """Implemented by `Catalog`."""
+
+    kind = "objects"
+    delete: CommandType[tuple[()], bool] = CommandType()
+
+
+class AdminCalls:
+    """Implemented in `server.queries`. `store` has the methods of `replication.admin.REQUESTS`."""
+
+    kind = "admin"
+    store: QueryType[tuple[str, tuple[object, ...], float | None], bytes] = QueryType(Need.ANYONE)
+    ring: QueryType[tuple[bool], bytes] = QueryType(Need.ANYONE)
+    overview: QueryType[tuple[()], bytes] = QueryType(Need.ANYONE)
