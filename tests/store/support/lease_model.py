@@ -146,8 +146,8 @@ class ModelMember:
         member.expiry.on_status()
         return Gateway(member, is_public=True)
 
-    def explain_unavailability(self) -> str:
-        return ""
+    def list_reasons(self) -> tuple[()]:
+        return ()
 
     def submit(self, operations: tuple[bytes, ...], callback: CommitCallback) -> None:
         self._pending.append(Operation(self.client, operations[0], callback))
