@@ -125,7 +125,7 @@ class ClusterMode:
         await asyncio.gather(*self._tasks, return_exceptions=True)
         self.hook.close()
 
-    def status(self) -> dict[str, Any]:
+    def status(self, unfenceable: int) -> dict[str, Any]:
         """Return availability and host counts for the status report, without any VM's name."""
         hosts = self._group.cluster.records.hosts.values()
         known = self.backend.known_hosts().values()
@@ -138,7 +138,7 @@ class ClusterMode:
             "hosts": sum(host.is_present for host in hosts),
             "hosts_lost": sum(host.record.node in blocking for host in absent),
             "storage_error": self._group.file.error,
-            "unfenceable": len(self.backend.find_unfenceable()),
+            "unfenceable": unfenceable,
             "migrated": sorted(vm.name for vm in migrated.values())[:MIGRATED_NAMES_MAX],
             "hosts_guarded": sum(host.is_guarded for host in hosts),
             "hosts_without_daemon": sum(host.presence is Presence.NO_DAEMON for host in known),
