@@ -402,6 +402,7 @@ def test_cluster_mode_status_is_classified(
     report = examine_fencing({"fencing": fencing}, FENCED)
     assert report.state is state
     assert [text in finding.text for finding in report.findings] == [True] * bool(text)
+    assert all(finding.code for finding in report.findings)
 
 
 @pytest.mark.slow

@@ -9,7 +9,7 @@ import pytest
 
 SOURCE = Path(__file__).resolve().parents[2] / "src" / "unisono"
 PHRASE = re.compile(r"[A-Za-z]{2,}[,;:]? +[a-z`]{2,}")
-COMMAND = re.compile(r"`unisono |confirm vm$")
+COMMAND = re.compile(r"confirm vm$")
 SEARCHES = {
     *("startswith", "endswith", "partition", "rpartition", "removeprefix", "removesuffix", "find"),
     *("split", "compile", "search", "match", "fullmatch", "findall"),

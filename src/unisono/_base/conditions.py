@@ -253,6 +253,53 @@ class Code(StrEnum):
         "no lock is granted for {seconds} s, until earlier holders must have stopped",
     )
 
+    # -- Fencing
+
+    HYPERVISOR_LOST = "hypervisor_lost", "unisono-fenced cannot reach the hypervisor at {location}"
+    LISTENER_WAITING = (
+        "listener_waiting",
+        "The listener {listener} of unisono-fenced is waiting for {awaited} to come up",
+    )
+    INTERFACE_MISSING = (
+        "interface_missing",
+        "The listener {listener} of unisono-fenced uses all interfaces, because {interface} does "
+        "not exist",
+    )
+    NOT_ANSWERING = "not_answering", "unisono-fenced does not answer requests: {reason}"
+    HOSTS_UNACCOUNTED = (
+        "hosts_unaccounted",
+        "No VM can be confirmed as off, because it could be on {count} absent host(s)",
+    )
+    HOSTS_LOST = "hosts_lost", "The VMs on {count} absent host(s) cannot be fenced"
+    HOSTS_WITHOUT_DAEMON = (
+        "hosts_without_daemon",
+        "unisono-fenced is not running on {count} host(s) of the ring, or is incompatible",
+    )
+    HOSTS_UNGUARDED = (
+        "hosts_unguarded",
+        "{count} host(s) have no active libvirt hook: if one dies, no VM can be fenced until you "
+        "run `unisono fence confirm`",
+    )
+    HOSTS_INCOMPATIBLE = "hosts_incompatible", "The fencing daemons are incompatible: {detail}"
+    HOOK_INACTIVE = "hook_inactive", "The libvirt hook is installed but not active: {problem}"
+    VMS_UNFENCEABLE = "vms_unfenceable", "{vms} cannot be fenced"
+    VM_MIGRATED = (
+        "vm_migrated",
+        "{vm} cannot be fenced: it has migrated, and no host has reported it running since",
+    )
+    NAME_CONFLICT = "name_conflict", "{detail}"
+    SOURCE_UNUSABLE = "source_unusable", "{detail}"
+    OWNERS_UNWRITABLE = "owners_unwritable", "unisono-fenced cannot store the VMs' owners: {error}"
+    HOST_KEYS_DIFFER = "host_keys_differ", "Authentication between the hosts failed: {problem}"
+    GUEST_KEYS_DIFFER = (
+        "guest_keys_differ",
+        "Fencing would not survive the loss of a host, because {problem}",
+    )
+    UNAUTHENTICATED = (
+        "unauthenticated",
+        "Any user of the cluster daemon can fence VMs, because fence_virtd cannot authenticate",
+    )
+
     # -- A configuration file, and the host on which it is to be used
 
     SET_TWICE = "set_twice", _IN_FILE

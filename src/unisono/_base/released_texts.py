@@ -38,11 +38,3 @@ _PHRASES: Final = {
 def recognize(text: str) -> Code:
     """Return the code of a text, or `OTHER` if no tool treats it specially."""
     return next((code for phrase, code in _PHRASES.items() if phrase in text), Code.OTHER)
-
-
-def describe_unfenceable(vm: str) -> str:
-    """Return how a host's answer to `monitor` begins if it would refuse to fence a VM.
-
-    That answer has room only for text, so hosts still send these words.
-    """
-    return f"{vm} cannot be fenced: "

@@ -171,6 +171,8 @@ def test_check_fails_for_a_vm_that_is_on_but_refuses_off(
     status, output, _ = ask(["check", "vm"], *responses, ok, bytes((FAIL,)) + refusal)
     assert status == 1 and f"FAILED  machine    {refusal.decode()}" in output
     assert "can be fenced" not in ask(["check"], *responses)[1]
+    status, output, _ = ask(["check", "vm"], *responses, ok, ok + b"in any words\n")
+    assert "can be fenced" not in output and "vm is on, but the host warns: in any words" in output
 
 
 @pytest.mark.long

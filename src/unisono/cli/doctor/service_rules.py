@@ -5,9 +5,9 @@ from typing import Any, Final
 
 from msgspec import convert
 
-from unisono._base.conditions import Code
+from unisono._base.conditions import Code, Condition
 from unisono._base.text import format_command
-from unisono.cli.doctor.report import Commands, Finding, Report, report_running
+from unisono.cli.doctor.report import Commands, Finding, Report, capitalize, report_running
 from unisono.cli.doctor.store_rules import check_split
 from unisono.replication.status import StoreCondition, read_texts
 
@@ -35,6 +35,10 @@ _NO_SOURCE: Final = (
     "the VMs of a host that dies cannot be fenced until you run `unisono fence confirm`; Pacemaker "
     "on the hosts or /etc/cluster/fence-agents avoids that"
 )
+
+
+def _find(code: Code, remedy: str, **fields: str | int | tuple[str, ...]) -> Finding:
+    return Finding(str(Condition(code, **fields)), remedy, code=code)
 
 
 def examine_ais(status: dict[str, Any], commands: Commands) -> Report:
@@ -82,17 +86,20 @@ def _check_ais_cluster(ais: dict[str, Any], commands: Commands) -> Iterator[Find
             f"The AIS state cannot be written: {error}",
             f"Check the free space and permissions of {ais['storage']['directory']}, then "
             f"{commands.restart}",
+            code=Code.STATE_UNWRITABLE,
         )
     for mismatch in ais["versions"]["mismatches"]:
         yield Finding(
             f"The AIS daemons are incompatible: {mismatch}",
             "Upgrade the older daemons; `unisono ais status` shows the versions",
+            code=Code.PROTOCOL_MISMATCH,
         )
     # A daemon that is not serving cannot tell which others are running, or its reason names them.
     if ais["serves"] and (missing := ais["voters"]["missing"]):
         yield Finding(
             f"The AIS daemons of these nodes are missing: {', '.join(missing)}",
             "Run `unisono doctor` on those nodes",
+            code=Code.VOTERS_MISSING,
         )
 
 
@@ -107,37 +114,33 @@ def examine_fencing(status: dict[str, Any], commands: Commands) -> Report:
     reasons = fencing.get("unfenceable_vms", {})
     problems += _describe_refusals({vm: why for vm, why in reasons.items() if vm not in migrated})
     if (count := fencing.get("unfenceable", 0)) > max(len(migrated), len(reasons)):
-        problems.append(Finding(f"{count} VM(s) cannot be fenced", _LIST_UNFENCEABLE))
+        problems.append(_find(Code.VMS_UNFENCEABLE, _LIST_UNFENCEABLE, vms=f"{count} VM(s)"))
     for conflict in fencing.get("name_conflicts", ()):
         text, _, remedy = conflict.rpartition(": ")
-        problems.append(Finding(text, remedy[:1].upper() + remedy[1:]))
+        problems.append(_find(Code.NAME_CONFLICT, capitalize(remedy), detail=text))
     if cluster is None:
         return report_running(blockers, problems)
     blockers += _check_cluster(cluster)
     problems += (
-        Finding(f"The fencing daemons are incompatible: {mismatch}", _COMPARE_VERSIONS)
+        _find(Code.HOSTS_INCOMPATIBLE, _COMPARE_VERSIONS, detail=mismatch)
         for mismatch in cluster.get("versions", {}).get("mismatches", ())
     )
     problems += _check_authentication(cluster)
     if error := cluster.get("storage_error"):
-        text = f"unisono-fenced cannot store the VMs' owners: {error}"
-        problems.append(Finding(text, "Check the free space and permissions of its state_dir"))
+        remedy = "Check the free space and permissions of its state_dir"
+        problems.append(_find(Code.OWNERS_UNWRITABLE, remedy, error=error))
     if cluster["answers"]:
         problems += _check_other_hosts(cluster)
     warnings = cluster.get("source_warnings", ())
-    problems += (Finding(text, _REPAIR_SOURCE) for text in warnings)
+    problems += (_find(Code.SOURCE_UNUSABLE, _REPAIR_SOURCE, detail=text) for text in warnings)
     notes = [] if warnings or any(cluster.get("sources", {}).values()) else [_NO_SOURCE]
     hook, install = cluster["hook"], "unisono fence hook install"
     install += f" {format_command('--instance', commands.instance)}" if commands.instance else ""
     if (count := cluster.get("hosts_unguarded")) and not cluster["confirmation_seconds"]:
-        text = (
-            f"{count} host(s) have no active libvirt hook: if one dies, no VM can be fenced until "
-            "you run `unisono fence confirm`"
-        )
-        problems.append(Finding(text, _GUARD_HOSTS))
+        problems.append(_find(Code.HOSTS_UNGUARDED, _GUARD_HOSTS, count=count))
     if hook["is_installed"] and hook["problem"]:
-        text = f"The libvirt hook is installed but not active: {hook['problem']}"
-        problems.append(Finding(text, f"Run `{install}` again"))
+        remedy = f"Run `{install}` again"
+        problems.append(_find(Code.HOOK_INACTIVE, remedy, problem=hook["problem"]))
     return report_running(blockers, problems, notes)
 
 
@@ -146,82 +149,81 @@ def _describe_refusals(reasons: dict[str, str]) -> Iterator[Finding]:
     for name, reason in reasons.items():
         names.setdefault(reason, []).append(name)
     for reason, each in names.items():
-        yield Finding(f"{', '.join(each)} cannot be fenced", f"The reason: {reason}")
+        yield _find(Code.VMS_UNFENCEABLE, f"The reason: {reason}", vms=tuple(each))
 
 
 def _describe_migration(name: str) -> Finding:
     confirm = format_command("unisono fence confirm --vm", name)
-    return Finding(
-        f"{name} cannot be fenced: it has migrated, and no host has reported it running since",
-        f"Migrate it back, or run `{confirm}` if it is off",
-    )
+    return _find(Code.VM_MIGRATED, f"Migrate it back, or run `{confirm}` if it is off", vm=name)
 
 
 def _check_cluster(cluster: dict[str, Any]) -> Iterator[Finding]:
     if not cluster["answers"]:  # then its view of the other hosts is stale
         reason = cluster["reason"] or "it receives no messages from the cluster"
-        yield Finding(
-            f"unisono-fenced does not answer requests: {reason}",
+        yield _find(
+            Code.NOT_ANSWERING,
             "Make sure that the ring has quorum and that unisono-fenced is running on every host: "
             "run `unisono doctor` on each",
+            reason=reason,
         )
     elif count := cluster["hosts_unaccounted"]:
-        yield Finding(
-            f"No VM can be confirmed as off, because it could be on {count} absent host(s)",
-            _RECOVER_HOSTS,
-        )
+        yield _find(Code.HOSTS_UNACCOUNTED, _RECOVER_HOSTS, count=count)
 
 
 def _check_authentication(cluster: dict[str, Any]) -> Iterator[Finding]:
     if warning := cluster.get("unauthenticated"):
-        yield Finding(
-            f"Authentication between the hosts failed: {warning}",
+        yield _find(
+            Code.HOST_KEYS_DIFFER,
             "Compare `sha256sum` of the hosts' cluster.key_file (by default the ring's authkey), "
             "and restart the daemon whose key you replace",
+            problem=warning,
         )
     if warning := cluster.get("guest_keys"):
-        yield Finding(
-            f"Fencing would not survive the loss of a host, because {warning}",
+        yield _find(
+            Code.GUEST_KEYS_DIFFER,
             "Compare `sha256sum` of the key files on the hosts and in the VMs; a host that needs a "
             "key of its own can accept the other's as second_key_file",
+            problem=warning,
         )
     if cluster.get("trusts_fence_virtd"):
-        yield Finding(
-            "Any user of the cluster daemon can fence VMs, because fence_virtd cannot authenticate",
+        yield _find(
+            Code.UNAUTHENTICATED,
             "Once no host runs fence_virtd, remove cluster.fence_virtd_group from fence_virt.conf",
         )
 
 
 def _check_other_hosts(cluster: dict[str, Any]) -> Iterator[Finding]:
     if count := cluster["hosts_without_daemon"]:
-        yield Finding(
-            f"unisono-fenced is not running on {count} host(s) of the ring, or is incompatible",
-            "Run `unisono doctor` on the other hosts",
+        yield _find(
+            Code.HOSTS_WITHOUT_DAEMON, "Run `unisono doctor` on the other hosts", count=count
         )
     if (count := cluster["hosts_lost"]) and not cluster["hosts_unaccounted"]:
-        yield Finding(f"The VMs on {count} absent host(s) cannot be fenced", _RECOVER_HOSTS)
+        yield _find(Code.HOSTS_LOST, _RECOVER_HOSTS, count=count)
 
 
 def _check_missing_interfaces(fencing: dict[str, Any]) -> Iterator[Finding]:
     for listener, interface in fencing["listeners_on_all_interfaces"].items():
-        yield Finding(
-            f"The listener {listener} of unisono-fenced uses all interfaces, because {interface} "
-            "does not exist",
+        yield _find(
+            Code.INTERFACE_MISSING,
             "Create the interface, or name the one that leads to the VMs in fence_virt.conf",
+            listener=listener,
+            interface=interface,
         )
 
 
 def _check_host(fencing: dict[str, Any], commands: Commands) -> Iterator[Finding]:
     for location, is_connected in fencing["hypervisors"].items():
         if not is_connected:
-            yield Finding(
-                f"unisono-fenced cannot reach the hypervisor at {location}",
+            yield _find(
+                Code.HYPERVISOR_LOST,
                 f"Check that libvirtd or QEMU is running and responsive; {commands.log} shows the "
                 "error",
+                location=location,
             )
     for listener, interface in fencing["listeners_waiting"].items():
-        yield Finding(
-            f"The listener {listener} of unisono-fenced is waiting for "
-            f"{f'interface {interface}' if interface else 'a network interface'} to come up",
+        yield _find(
+            Code.LISTENER_WAITING,
             "Bring the interface up (see `ip link`), or correct the listener in fence_virt.conf",
+            listener=listener,
+            awaited=f"interface {interface}" if interface else "a network interface",
         )

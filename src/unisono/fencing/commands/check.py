@@ -13,7 +13,6 @@ from collections.abc import Iterator, Sequence
 from copy import copy
 from typing import Final, NamedTuple, Self
 
-from unisono._base.released_texts import describe_unfenceable
 from unisono._base.text import format_command
 from unisono.fencing.agent.exchange import AUTH_FAILED
 from unisono.fencing.agent.main import read_key
@@ -312,8 +311,9 @@ def _check_vms(
         monitor = hosts.send(DEVSTATUS, target, known.host)
         if monitor.result != SUCCESS and (reason := monitor.explanation or monitor.failure_reason):
             yield Stage("machine", False, reason, ("Run `unisono doctor` on the hosts",))
-        elif monitor.explanation.startswith(describe_unfenceable(known.name)):
-            yield Stage("machine", True, monitor.explanation, is_warning=True)
+        elif monitor.explanation:
+            text = f"{target} is {state}, but the host warns: {monitor.explanation}"
+            yield Stage("machine", True, text, is_warning=True)
         else:
             yield Stage("machine", True, f"{target} can be fenced and is {state}")
 
@@ -337,7 +337,7 @@ def _diagnose_unknown_state(target: str, reason: str, *, is_independent: bool) -
     ]
     if is_independent:
         remedies[1] = "Without cluster mode, only the host that last ran a VM answers for it"
-    elif "`unisono fence confirm" in reason:  # it names the host or the VM to confirm
+    elif reason:  # it has its own remedy, and confirming a host that runs would be dangerous
         del remedies[1]
     text = f"{target} is listed, but the hosts cannot vouch for its state"
     return Stage("machine", False, f"{text}: {reason}" if reason else text, tuple(remedies))

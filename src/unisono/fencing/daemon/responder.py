@@ -18,7 +18,6 @@ from typing import Final, NamedTuple
 from unisono._base.config.grammar import printable
 from unisono._base.ids import SECOND
 from unisono._base.log_events import Level
-from unisono._base.released_texts import describe_unfenceable
 from unisono._daemon.logs import DaemonLog
 from unisono.fencing.core.access import Access, Source
 from unisono.fencing.core.admission import POWER_ACTIONS, DropReason
@@ -288,7 +287,7 @@ async def assess_device(
     served = access.visible(source, inventory.machines)
     served = [vm for vm in served if target and _is_named(vm, target)] or served
     blocked = [*dict.fromkeys(vm.name for vm in served if vm.name in reasons)]
-    problems = [describe_unfenceable(name) + reasons[name] for name in blocked[:NAMES_MAX]]
+    problems = [f"{name} cannot be fenced: {reasons[name]}" for name in blocked[:NAMES_MAX]]
     if len(blocked) > NAMES_MAX:  # the names come first, because the response is truncated
         problems.insert(0, f"{len(blocked)} VMs cannot be fenced: {', '.join(blocked)}")
     problems += sorted({conflicts[vm.name] for vm in served if vm.name in conflicts})[:NAMES_MAX]
