@@ -13,6 +13,7 @@ from tests.cli.test_watch_history import extents, link_down, reporting
 from tests.cli.view_status import START, healthy, history_of, incident, ring, troubled
 from unisono._base.ids import SECOND
 from unisono.cli.events import Event, read_events
+from unisono.cli.status import describe_store_incidents
 from unisono.cli.target import Reading, Target
 from unisono.cli.watch import poll
 from unisono.cli.watch.history import History, Timestamp
@@ -212,6 +213,9 @@ def test_members_remember_what_happened_before_the_page_was_opened() -> None:
         assert "majority" in outage.text or "voters" in outage.text
         change = f"changed from node{old} to {(await read(asked[0])).primary}"
         assert sum(change in each.text for each in events) == 1
+        assert not [*describe_store_incidents(first, START)]
+        _, unavailable, changed = describe_store_incidents(await read(asked[0]), START)
+        assert "was unavailable" in unavailable and "(lasted" in unavailable and change in changed
         (outage,) = (each for each in await look(nodes[old - 1]) if each.kind == "store_outage")
         assert outage.is_ongoing
         assert f"on node{old}" in outage.text

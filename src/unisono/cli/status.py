@@ -23,7 +23,7 @@ from unisono._os.command import (
 )
 from unisono.cli.devices import list_device_faults
 from unisono.cli.doctor.report import Report, State
-from unisono.cli.events import format_event, read_events, without_short_pauses
+from unisono.cli.events import Event, format_event, read_events, without_short_pauses
 from unisono.cli.health import (
     Names,
     count_key_faults,
@@ -39,12 +39,14 @@ from unisono.cli.health import (
 )
 from unisono.cli.host_services import find_services
 from unisono.cli.target import Reading, Target, add_target, report_absence
+from unisono.cli.watch.ledger import StoreLedger
 from unisono.cli.watch.store_panel import HEALTHY, LABEL_WIDTH, format_panel, summarize_store
 from unisono.engine.client.sync.node import connect
 from unisono.store.commands.client_command import check_url
 
 if TYPE_CHECKING:
     from unisono.engine.status import Status
+    from unisono.store.server.admin.overview import Overview
 
 RATE_SECONDS: Final = 1.0
 SECONDS_MAX: Final = 3600
@@ -177,17 +179,29 @@ def _describe_absences(status: Status, names: Names) -> Iterator[tuple[str, str]
 
 
 def _describe_incidents(status: Status) -> Iterator[str]:
-    """Yield the latest incidents, oldest first. Ongoing ones are the last to be omitted."""
-    if "diagnosis" not in status:
-        return
-    events = without_short_pauses(read_events(status))
+    if "diagnosis" in status:
+        yield "incidents"
+        events = without_short_pauses(read_events(status))
+        yield from _list_events(events, status["diagnosis"]["time"])
+
+
+def describe_store_incidents(store: Overview, now: float) -> Iterator[str]:
+    """Yield the outages and changes of primary that a member remembers, if there are any."""
+    ledger = StoreLedger()
+    ledger.record(store, now)
+    if events := sorted(ledger, key=lambda event: event.time, reverse=True):
+        yield "incidents of the store"
+        yield from _list_events(events, now)
+
+
+def _list_events(events: Sequence[Event], now: float) -> Iterator[str]:
+    """Reverse events that begin with the newest. Ongoing ones are the last to be omitted."""
     shown = sorted(events, key=lambda event: not event.is_ongoing)[:INCIDENTS_SHOWN_MAX]
-    yield "incidents"
     if omitted := len(events) - len(shown):
         yield f"  {omitted} more; run `unisono view` to list all"
     shown.reverse()  # the sort is stable, and simultaneous events must also be oldest first
     for event in sorted(shown, key=lambda event: event.time):
-        yield "  " + "  ".join(format_event(event, status["diagnosis"]["time"]))
+        yield "  " + "  ".join(format_event(event, now))
 
 
 def _describe_groups_and_rates(status: Status) -> Iterator[str]:
@@ -295,7 +309,8 @@ def _show(target: Target, options: argparse.Namespace) -> int:
         panel = summarize_store(reading.store, reading.error, reading.outage)
         summary = {"verdict": panel.verdict, "problems": panel.problems, "codes": panel.codes}
         result["store"] = summary | (to_builtins(reading.store) or {})
-        lines = [*format_panel(panel, ROWS_SHOWN_MAX), "", *lines]
+        incidents = describe_store_incidents(reading.store, time.time()) if reading.store else ()
+        lines = [*format_panel(panel, ROWS_SHOWN_MAX), *incidents, "", *lines]
         if not (exit_status or panel.verdict == HEALTHY or target.is_optional(reading)):
             exit_status = EXIT_UNHEALTHY if reading.has_answer else EXIT_FAILED
     for name, report in services.items():
