@@ -14,8 +14,8 @@ from msgspec import msgpack, to_builtins
 
 import unisono
 from tests.cli.scrapes import read_values
-from unisono._base.released_texts import recognize
 from unisono._daemon.http_server import Request
+from unisono.cli.admin.command import format_status
 from unisono.cli.doctor.command import examine_member
 from unisono.cli.doctor.report import Cause, State
 from unisono.cli.doctor.store_rules import find_risks
@@ -121,7 +121,8 @@ def as_released(store: Overview) -> Overview:
     for wait in plain["waits"]:
         del wait["code"]
     for member in plain["members"]:
-        member["state"] = member["state"].replace("unknown", "absent")
+        state = "lagging" if member["id"] == store.member else "absent"
+        member["state"] = member["state"].replace("unknown", state)
     return decode_overview(msgpack.encode(plain))
 
 
@@ -138,10 +139,10 @@ def test_member_without_its_daemon_says_so_first_and_calls_nobody_absent() -> No
             panel = summarize_store(each)
             assert (panel.verdict, panel.codes) == ("unavailable", ("daemon_lost",))
             assert causes(each) == [Cause.DAEMON_LOST]
-            assert [(x.state, x.lag) for x in each.members[1:]] == [("unknown", None)] * 2
-            assert not re.search("absent|lagging|present", " ".join(format_panel(panel)))
+            assert [(x.state, x.lag) for x in each.members] == [("unknown", None)] * 3
+            lines = *format_panel(panel), *format_status(each, is_live=True)
+            assert not re.search("absent|lagging|present", " ".join(lines))
             assert panel.age and panel.sample["ready"] is None
-        assert recognize(store.reason) == "daemon_lost", "over TLS, clients get only this text"
         assert 30 <= store.age_seconds < 32
         assert store.jobs.oldest_seconds < 5
         values = read_values(await nodes[0].admin.metrics())
@@ -213,6 +214,7 @@ def test_each_problem_has_a_cause_and_a_verdict() -> None:
         store = replace(healthy, **changes)
         panel = summarize_store(store)
         assert (causes(store), panel.verdict) == ([cause], verdict)
+        assert examine_member(Reading(store), 0).state == verdict
         assert text in (shown := " ".join(format_panel(panel)))
         assert shown.isprintable()
     assert not causes(replace(healthy, disk_free_bytes=50 << 30, disk_total_bytes=1 << 40))

@@ -20,7 +20,7 @@ _UNPRINTABLE: Final = re.compile(rb"[^ -~]")
 Role: TypeAlias = Literal["voter", "spare", "removed"]
 Presence: TypeAlias = Literal["present", "lagging", "absent", "unknown"]
 WaitKind: TypeAlias = Literal["majority", "disk", "sync", "lock-delay"]
-_WAIT_KINDS: Final[dict[Code, WaitKind]] = {
+_WAIT_KINDS: Final[dict[str, WaitKind]] = {
     **dict.fromkeys((Code.DISK_FAILED, Code.DISK_SLOW), "disk"),
     **dict.fromkeys((Code.STOPPED, Code.FAILED, Code.DAEMON_LOST), "sync"),
     **dict.fromkeys((Code.DAMAGED, Code.JOINING, Code.SYNCING), "sync"),
@@ -83,7 +83,8 @@ class StoreMember:
     state: Presence
     """Whether the member is "present", "lagging" (running, but unresponsive, catching up or waiting
     for its disk) or "absent" (not running, or unreachable). It is "unknown" if the member that
-    answers cannot see the others, as without its daemon, or if the status was read from files."""
+    answers cannot see it, or if the status was read from files. Without its daemon, that member
+    does not even know its own state, such as whether the others have gone on without it."""
     is_durable: bool
     """Whether the member has a data directory. Only an AIS daemon can be without one."""
     release: str = ""
@@ -190,15 +191,16 @@ class StoreStatus:
     if that is unknown, as before it first is."""
 
     def __post_init__(self) -> None:
-        """Complete the status of a member of release 0.6.0, which sends only the texts."""
+        """Add the codes that release 0.6.0 does not send, and drop states that nobody can know."""
+        reasons = self.reasons or read_texts(self.reason)
         missing: dict[str, object] = {
-            "reasons": self.reasons or read_texts(self.reason),
+            "reasons": reasons,
             "warnings": self.warnings or read_texts(self.warning),
             "left_out": self.left_out or read_texts(*self.mismatches),
             "age_seconds": self.age_seconds or 0.0 if self.is_available else self.age_seconds,
         }
-        if not self.reasons and recognize(self.reason) is Code.DAEMON_LOST:
-            missing["members"] = hide_others(self.members, self.member)
+        if any(each.code == Code.DAEMON_LOST for each in reasons):
+            missing["members"] = hide_others(self.members, me="")
         missing["waits"] = tuple(
             x if x.code else replace(x, code=recognize(x.text).value) for x in self.waits
         )
@@ -253,10 +255,15 @@ def describe_cluster(driver: ReplicaDriver, expected_index: int = 0) -> StoreSta
     )
 
 
+def classify_wait(code: str) -> WaitKind:
+    """Return what requests wait for if the condition with this code prevents commits."""
+    return _WAIT_KINDS.get(code, "majority")
+
+
 def list_waits(reasons: Sequence[Condition]) -> tuple[StoreWait, ...]:
     """Return what requests wait for, given the reasons why a replica cannot commit."""
     return tuple(
-        StoreWait(_WAIT_KINDS.get(cause.code, "majority"), explain(reasons), None, cause.code.value)
+        StoreWait(classify_wait(cause.code), explain(reasons), None, cause.code.value)
         for cause in reasons[:1]
     )
 

@@ -217,15 +217,17 @@ def examine_member(reading: Reading, minutes: float) -> Report:
         me = reading.ring.get("daemon", {}).get("node_id")
         own = [x for x in ring if x.cause is Cause.PAUSED and me in x.nodes]
         ring = [x for x in ring if x not in own or (x.end is None and len(x.nodes) > 1)]
-    findings = [*find_faults(store), *(x for x in ring if x.end is None), *find_risks(store)]
+    findings = [*find_faults(store), *(x for x in ring if x.end is None)]
     notes = [*list_notes(store), *(f"earlier: {x.text}" for x in ring if x.end is not None)]
     if reading.ring and len(store.voters) < store.size:  # the log has never heard of these
         missing = set(reading.ring.get("nodes", ())).difference(reading.ring.get("members", ()))
         names = map(Names(reading.ring).short, sorted(missing))
         remedy = "Start that member, or check its log and its network"
         findings += [Finding(f"{name} is absent", remedy, Cause.VOTER_ABSENT) for name in names]
+    # A risk is a finding too, but the state must not contradict the verdict of the other tools.
     serving = State.DEGRADED if findings else State.HEALTHY
-    return Report(serving if store.is_ready else State.NOT_SERVING, findings, notes)
+    state = serving if store.is_ready else State.NOT_SERVING
+    return Report(state, [*findings, *find_risks(store)], notes)
 
 
 def _examine_ring(status: Status, minutes: float) -> list[Finding]:

@@ -118,7 +118,7 @@ def _is_cut_off(store: Overview) -> bool:
 def _list_facts(store: Overview) -> Iterator[tuple[str, str]]:
     states = [each.state for each in store.members if each.role == "voter"]
     total = max(store.size, len(states))
-    if "unknown" in states or _is_cut_off(store):
+    if "unknown" in states:
         yield "voters", f"{total}, whose state this member cannot see"
         yield "primary", "unknown"
     else:
