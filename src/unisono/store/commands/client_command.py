@@ -143,17 +143,19 @@ def find_outage(client: "Cluster | BlockingCluster", error: Exception) -> "Store
     Over TLS, a member answers no request without a majority, because the credentials may have been
     revoked. It has still answered the client, so the store is unavailable rather than unreachable.
     """
-    from unisono.replication.status import StoreWait
+    from unisono.replication.status import StoreWait, classify_wait
+    from unisono.store.wire.messages import OutageStatus
 
     channel = client._session.core.channel
     is_present = channel.reports_outage or channel.is_responsive  # it may not have noticed yet
     if not (isinstance(error, TimeoutError) and is_tcp(channel.target.address) and is_present):
         return None
     text = channel.explain() or f"{channel.target.address}: no majority has confirmed the request"
-    if channel.status.lacks_majority:
+    if isinstance(status := channel.status, OutageStatus):
+        return StoreWait(classify_wait(status.code), text, code=status.code)
+    if status.lacks_majority:  # a member of release 0.6.0
         return StoreWait("majority", text, code=Code.NO_MAJORITY.value)
-    # The frame with this text still has the layout of release 0.6.0.
-    return StoreWait("sync", text, code=recognize(channel.status.problem).value)
+    return StoreWait("sync", text, code=recognize(status.problem).value)
 
 
 @contextmanager

@@ -184,6 +184,13 @@ class LeaseStatus(Status, frozen=True, tag=15):
     """The `Status` from level 5 on, which tells the client that it may send a `LeasedRead`."""
 
 
+class OutageStatus(Status, frozen=True, tag=16, kw_only=True):
+    """The `Status` with a `problem`, for a client that supports level 6."""
+
+    code: str
+    """The code of the condition that causes the problem."""
+
+
 @final
 class Reply(_Frame, frozen=True, tag=13):
     """The outcome of a request."""
@@ -209,7 +216,7 @@ class Failed(_Frame, frozen=True, tag=14):
 FromClient: TypeAlias = (
     Hello | Read | LeasedRead | Cancel | Write | Ping | OpenSession | Resume | Renew
 )
-FromMember: TypeAlias = Refusal | Status | LeaseStatus | Reply | Failed
+FromMember: TypeAlias = Refusal | Status | LeaseStatus | OutageStatus | Reply | Failed
 
 _encode: Final = msgpack.Encoder().encode
 

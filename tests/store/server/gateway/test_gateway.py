@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 from msgspec.structs import replace
@@ -14,6 +14,7 @@ from unisono._base.levels import Levels
 from unisono._daemon.time_shares import Stopwatch
 from unisono.replication.protocol.client import CommitCallback
 from unisono.store import limits
+from unisono.store.server import member
 from unisono.store.wire import messages
 from unisono.testing import Cluster
 
@@ -104,6 +105,27 @@ async def test_outage_restarts_the_countdown(members: Members) -> None:
     assert is_live(members, client)
     await asyncio.sleep(2)
     assert not is_live(members, client)
+
+
+@pytest.mark.long
+@patch.object(member, "LEVELS", Levels(4, 5))
+@on_members(3)
+async def test_outage_has_a_code_for_clients_that_can_decode_it(members: Members) -> None:
+    def read_status(client: RawClient) -> messages.Status:
+        return [each for each in client.received if isinstance(each, messages.Status)][-1]
+
+    current, released = await RawClient.connect(), await RawClient.connect(says_hello=False)
+    released.send(replace(HELLO, levels=Levels(4, 5)))
+    members.cluster.partition([1], [2], [3])
+    await until(lambda: read_status(current).lacks_majority)
+    await asyncio.sleep(0.1)
+    new, old = read_status(current), read_status(released)
+    assert (type(new), new.code) == (messages.OutageStatus, "no_majority")
+    assert (type(old), old.problem) == (messages.LeaseStatus, new.problem)
+    members.cluster.heal()
+    await members.wait_until_synced()
+    await asyncio.sleep(1)
+    assert type(read_status(current)) is messages.LeaseStatus
 
 
 @on_members(1)

@@ -27,6 +27,8 @@ class Host(Protocol[C_contra]):
     read_buffer: memoryview
     origin: ProcessIdentity
     status_frame: bytes
+    outage_frame: bytes
+    """The same with the code of the member's problem, or empty if it has none."""
     is_stopping: bool
 
     def expedite(self, connection: C_contra) -> None:

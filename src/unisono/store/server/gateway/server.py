@@ -18,6 +18,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
+from unisono._base.conditions import explain
 from unisono._base.errors import CsError
 from unisono._base.ids import Buffer
 from unisono._base.inline_calls import run_inline
@@ -76,7 +77,7 @@ class Gateway:
         self._urgent: dict[Connection, None] = {}
         self.is_stopping = False
         self._level = member.catalog.level
-        self.status_frame = self._encode_status()
+        self.status_frame, self.outage_frame = self._encode_status()
         self._liveness: asyncio.TimerHandle | None = None
         self._schedule_liveness()
         member.attach(self)
@@ -108,16 +109,16 @@ class Gateway:
             return error.code, str(error)
         return CsError.TRY_AGAIN, _STOPPING
 
-    def _encode_status(self) -> bytes:
+    def _encode_status(self) -> tuple[bytes, bytes]:
         member = self.member
-        problem = member.explain_unavailability()
+        reasons = member.list_reasons()
         lacks_majority = member.lacks_majority or member.error is not None
         configuration = member.driver.core.state.executor.configuration
         kind = messages.LeaseStatus if member.catalog.level >= READ_LEASE_LEVEL else messages.Status
-        status = kind(
+        fields = (
             member.node_id,
             member.settings.failure_detection_seconds,
-            problem,
+            explain(reasons),
             lacks_majority,
             member.settings.cluster_name,
             member.settings.namespace,
@@ -129,7 +130,11 @@ class Gateway:
             configuration.is_restored if configuration else False,
             member.driver.core.is_primary,
         )
-        return messages.encode_frame(status)
+        frame = messages.encode_frame(kind(*fields))
+        if not reasons:
+            return frame, b""
+        outage = messages.OutageStatus(*fields, code=reasons[0].code.value)
+        return frame, messages.encode_frame(outage)
 
     def count_clients(self) -> dict[str, int]:
         """Return the number of connections, and the `counters`."""
@@ -253,9 +258,9 @@ class Gateway:
         self._schedule_liveness()
         if self.member.has_ended:
             self.close()
-        current = self._encode_status(), self.member.catalog.level
-        if current != (self.status_frame, self._level):
-            self.status_frame, self._level = current
+        current = *self._encode_status(), self.member.catalog.level
+        if current != (self.status_frame, self.outage_frame, self._level):
+            self.status_frame, self.outage_frame, self._level = current
             for connection in [*self.connections]:
                 with connection.guard():
                     connection.on_status()
