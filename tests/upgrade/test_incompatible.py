@@ -69,10 +69,12 @@ def test_silent_change_of_an_encoding_is_caught(
 ) -> None:
     """The build is consistent with itself, so only a mixed cluster can expose it."""
     broken = releases.from_working_tree("broken")
-    module = "store/wire/values.py"
-    broken.replace(module, "return encode_plain(value,", "return encode_plain(value and -value,")
+    atom = "return _encode(value"
+    broken.replace("store/wire/plain_values.py", atom, f"{atom} and -value")
     broken.replace(
-        module, "return decode_unchecked(data)", "return (x := decode_unchecked(data)) and -x"
+        "store/wire/values.py",
+        "return decode_unchecked(data)",
+        "return (x := decode_unchecked(data)) and -x",
     )
     deployment = deploy(EmbeddedMembers, release("head"), broken)
     deployment.boot()

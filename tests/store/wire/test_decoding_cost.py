@@ -11,8 +11,8 @@ from msgspec import Raw
 from unisono import UsageError
 from unisono._base.errors import WireError
 from unisono.store.wire.payloads import capture
-from unisono.store.wire.plain_values import check_client_batch, encode, encode_plain
-from unisono.store.wire.values import decode_value, encode_value
+from unisono.store.wire.plain_values import check_client_batch, encode, encode_plain, encode_value
+from unisono.store.wire.values import decode_value
 
 MULTIPLES = [number * sys.hash_info.modulus for number in range(200)]
 

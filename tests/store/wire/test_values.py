@@ -12,8 +12,9 @@ import attrs
 import msgspec
 import pytest
 
-from unisono import UsageError
-from unisono.store.wire.values import Codec, decode_value, encode_value
+from unisono import ClusterError, UsageError
+from unisono.store.wire.plain_values import encode, encode_value, pack
+from unisono.store.wire.values import Codec, decode_value, flatten
 
 SCALARS = [
     datetime.fromisoformat("2026-01-02T03:04:05.000006"),
@@ -105,6 +106,50 @@ def test_declared_types_round_trip() -> None:
         codec = Codec(kind)
         decoded = codec.decode(codec.encode(value))
         assert (decoded, type(decoded)) == (value, type(value))
+
+
+@pytest.mark.long
+def test_pydantic_model_is_counted_before_it_is_dumped() -> None:
+    import pydantic
+
+    class Node(pydantic.BaseModel, extra="allow"):
+        children: list["Node"] = []
+        anything: Any = None
+        cache: Any = pydantic.Field(None, exclude=True)
+        summed: Annotated[Any, pydantic.PlainSerializer(bool)] = False
+
+    node, nested, codec = Node(), [0], Codec(Node)
+    for _ in range(9):
+        node, nested = Node(children=[node] * 100), [nested] * 100  # type: ignore[list-item]  # any depth
+    for each in Node(anything={"a": nested}), Node.model_validate({"extra": nested}), node:
+        with pytest.raises(ClusterError, match="too large"):
+            codec.encode(each)
+    assert flatten(Node(cache=nested, summed=nested))["summed"] is True
+
+
+def test_small_values_are_encoded_like_any_other() -> None:
+    contents = [
+        None,
+        1.5,
+        "\ud800",
+        b"x",
+        2**64,
+        (1,),
+        [{"a": []}],
+        {1: 2},
+        Decimal(1),
+        "x" * 2_000,
+    ]
+    for each in *contents, date(2020, 1, 1), [date(2020, 1, 1), 2**64]:
+        for value in each, [each], (each, 1), {"key": each}:
+            assert encode_value(value) == encode(pack(value))
+    deepest: Any = []
+    for _ in range(31):
+        deepest = [deepest]
+    assert decode_value(encode_value(deepest)) == deepest
+    for value in [deepest], (deepest,), {"": deepest}:
+        with pytest.raises(UsageError, match="nested too deeply"):
+            encode_value(value)
 
 
 @pytest.mark.long

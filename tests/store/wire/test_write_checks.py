@@ -11,7 +11,8 @@ import pytest
 from pydantic import BaseModel, Field, PositiveInt, RootModel
 
 from unisono import UsageError
-from unisono.store.wire.values import Codec, encode_value
+from unisono.store.wire.plain_values import encode_value
+from unisono.store.wire.values import Codec
 
 T = TypeVar("T")
 

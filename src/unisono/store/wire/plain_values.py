@@ -53,11 +53,17 @@ DECODED_DEPTH_MAX: Final = PLAIN_DEPTH_MAX + 16
 """The nesting depth that `decode` accepts: a value, plus the message or record around it."""
 SMALL_BYTES: Final = 256
 """The size up to which a value is neither slow to decode nor deep enough to exhaust the stack."""
+UNCHECKED_BYTES_MAX: Final = 1_024
+"""The size of a value up to which colliding keys cost no more than a fraction of a millisecond."""
+_NESTING_BYTES: Final = UNCHECKED_BYTES_MAX // PLAIN_DEPTH_MAX
+"""What a nested container counts for, so that a value which is too deep never counts as small."""
 TUPLE_CODE: Final = 1
 _BIG_INT: Final = 2
 _SURROGATES: Final = 3
 _NATIVE_INTS: Final = range(-(2**63), 2**64)
 _CONTAINERS: Final = frozenset({list, tuple, dict})
+_STRINGS: Final = frozenset({str, bytes})
+_FIXED_WIDTH: Final = ATOMS - _STRINGS
 _SUPPORTED: Final = (
     "None, bool, int, float, str, bytes, datetime, date, time, timedelta, UUID, Decimal, and "
     "lists, tuples and dicts of these; others need a declared type, as in Dict[str, Session]"
@@ -101,6 +107,56 @@ def _pack_key(key: Any, depth: int) -> Any:
         return to_exact_str(key)
     check_container(key, depth)
     return tuple([_pack_key(each, depth - 1) for each in key])
+
+
+def encode_value(value: Any) -> bytes:
+    """Encode a value that is to be stored. Raises what `encode_plain` does.
+
+    Every write passes here, so atoms and small containers take the fewest possible steps.
+    """
+    kind = type(value)
+    try:
+        if kind is dict or kind is list or kind is tuple:
+            marked: list[object] = []
+            if _add_small(value, 0, marked) <= UNCHECKED_BYTES_MAX:
+                if kind is not tuple:
+                    return _encode(pack(value) if marked else value)
+                items = pack([*value]) if marked else value
+                return _encode(msgpack.Ext(TUPLE_CODE, _encode(items)))
+        elif kind in _FIXED_WIDTH or (kind in _STRINGS and len(value) <= OPERATION_BYTES_MAX):
+            return _encode(value)
+    except (OverflowError, UnicodeEncodeError):  # a big integer has yet to be measured
+        pass
+    return encode_plain(value, scans=UNCHECKED_BYTES_MAX)
+
+
+def _add_small(container: Any, size: int, marked: list[object]) -> int:
+    """Return `size` plus that of `container`, or too much if it needs `encode_plain`.
+
+    The scalars that need `pack` are added to `marked`. Counting upwards allocates no integers.
+    """
+    if (size := size + len(container)) > UNCHECKED_BYTES_MAX:
+        return size
+    if type(container) is dict:
+        for key in container:
+            if type(key) is not str:
+                return UNCHECKED_BYTES_MAX + 1
+            size += len(key)
+        container = container.values()
+    for each in container:
+        if (kind := type(each)) is str:
+            size += len(each)
+        elif kind is int or kind in _FIXED_WIDTH:
+            continue
+        elif kind is list or kind is dict:
+            size = _add_small(each, size + _NESTING_BYTES, marked)
+        elif kind is bytes:
+            size += len(each)
+        elif kind in RICH_SCALARS and kind is not Decimal:  # only that can have any size
+            marked.append(each)
+        else:
+            return UNCHECKED_BYTES_MAX + 1
+    return size
 
 
 def encode_plain(
@@ -370,7 +426,6 @@ _EXTENSION_HEADER_BYTES: Final = {0xC7: 3, 0xC8: 4, 0xC9: 6}
 _MAY_CONTAIN_ITEMS: Final = frozenset(
     {*_HEADER_BYTES, *_EXTENSION_HEADER_BYTES, *range(0xD4, 0xD9)}
 )
-_SALTED: Final = frozenset({str, bytes})
 _TABLE_SLOTS_MIN: Final = 8
 _PERTURB_SHIFT: Final = 5
 _UNSIGNED: Final = 2**hash_info.width - 1
@@ -463,7 +518,7 @@ def _check_keys(encoded: Sequence[Any]) -> None:
     # Each key gets a map of its own, because an array is a tuple only where it is a key.
     maps = b"\x81" + b"\xc0\x81".join(encoded) + b"\xc0"
     keys = [*chain.from_iterable(decode_unchecked(_array_header(len(encoded)) + maps))]
-    if _SALTED.issuperset(map(type, keys)):
+    if _STRINGS.issuperset(map(type, keys)):  # their hashes are salted
         return
     hashes = [hash(key) & _UNSIGNED for key in keys]
     slots = _TABLE_SLOTS_MIN

@@ -10,11 +10,13 @@ elements of a set are sorted. It is not canonical, because it preserves what `==
 of a dict, `1` versus `1.0`, a UTC offset, trailing zeros. Compare values after decoding them.
 """
 
+from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sized
 from dataclasses import fields, is_dataclass
 from enum import Enum
 from functools import cache, cached_property, lru_cache
-from typing import TYPE_CHECKING, Any, Final, cast
+from itertools import chain
+from typing import TYPE_CHECKING, Any, Final, cast, get_args
 
 import msgspec
 from msgspec import UNSET, Struct
@@ -26,13 +28,14 @@ from unisono.store.wire.keys import StoredKey, decode_key, encode_key
 from unisono.store.wire.plain_values import (
     ATOMS,
     RICH_SCALARS,
+    UNCHECKED_BYTES_MAX,
     check_cost,
     check_depth,
     check_size,
     decode_unchecked,
     describe_excess,
-    encode,
     encode_plain,
+    encode_value,
     to_exact_str,
 )
 
@@ -47,10 +50,7 @@ else:
     K = TypeVar("K")
     V = TypeVar("V")
 
-_UNCHECKED_BYTES_MAX: Final = 1_024
-"""The size up to which colliding keys cost no more than a fraction of a millisecond."""
 _SCALARS: Final = ATOMS | RICH_SCALARS
-_STRINGS: Final = frozenset({str, bytes})
 _CONTAINERS: Final = dict, list, tuple, set, frozenset
 _COPIED_SCALARS: Final = str, bytearray
 _NOT_FROM_STRINGS: Final = (bytes, bytearray, *RICH_SCALARS)
@@ -101,19 +101,11 @@ def create_codecs(type_arguments: tuple[Any, ...], count: int) -> list[Codec]:
     return [*map(Codec, type_arguments)] or [UNTYPED] * count
 
 
-def encode_value(value: Any) -> bytes:
-    """Encode a value without a declared type. Raises UsageError if readers would refuse it."""
-    kind = type(value)
-    if kind in ATOMS and not (kind in _STRINGS and len(value) > OPERATION_BYTES_MAX):
-        return encode(value)
-    return encode_plain(value, scans=_UNCHECKED_BYTES_MAX)
-
-
 def decode_value(data: bytes) -> Any:
     """Decode a value without a declared type. Raises UsageError if `data` is malformed."""
     try:
-        if len(data) > _UNCHECKED_BYTES_MAX:
-            check_cost(data, _UNCHECKED_BYTES_MAX)
+        if len(data) > UNCHECKED_BYTES_MAX:
+            check_cost(data, UNCHECKED_BYTES_MAX)
         return decode_unchecked(data)
     except WireError as error:
         raise UsageError(f"the stored value is malformed: {error}") from error
@@ -242,8 +234,8 @@ class _Flattener:
 
     __slots__ = ("_room",)
 
-    def __init__(self) -> None:
-        self._room = OPERATION_BYTES_MAX
+    def __init__(self, room: int = OPERATION_BYTES_MAX) -> None:
+        self._room = room
 
     def flatten(self, value: Any, depth: int, *, in_model: bool = False) -> Any:
         kind = type(value)
@@ -255,6 +247,7 @@ class _Flattener:
             self._count(value)
             return to_exact_str(value) if isinstance(value, str) else bytes(value)
         if _is_model_class(kind):
+            _Flattener(self._room).count_dump(value, 2 * depth)  # a root model adds a level
             dumped = value.model_dump(by_alias=False, round_trip=True, warnings=False)
             return self.flatten(dumped, depth, in_model=True)
         if in_model and hasattr(value, "get_secret_value"):
@@ -285,10 +278,44 @@ class _Flattener:
         except TypeError as error:
             raise UsageError("a record or a set cannot be the key of a replicated dict") from error
 
+    def count_dump(self, value: Any, depth: int) -> None:
+        """Count what `model_dump` would copy, since it cannot be stopped once it has begun."""
+        kind: Any = type(value)
+        if _is_model_class(kind):
+            extra = value.__pydantic_extra__ or {}
+            items: Any = [*map(vars(value).get, _list_copied_fields(kind)), *extra.values()]
+        else:
+            items = value if isinstance(value, deque) else _open_fields(value)
+        if isinstance(items, (*_CONTAINERS, deque)) and depth > 0:
+            self._count(items)
+            for each in chain(items, items.values()) if isinstance(items, dict) else items:
+                if type(each) not in _SCALARS:
+                    self.count_dump(each, depth - 1)
+
     def _count(self, copied: Sized) -> None:
         self._room -= len(copied)
         if self._room < 0:
             raise describe_excess()
+
+
+@lru_cache(maxsize=1_024)
+def _list_copied_fields(model: Any) -> tuple[str, ...]:
+    """Return the fields that a pydantic model dumps as they are. Others may hold anything."""
+
+    def has_serializer(annotation: Any) -> bool:
+        is_serializer = type(annotation).__name__ in {"PlainSerializer", "WrapSerializer"}
+        return is_serializer or any(map(has_serializer, get_args(annotation)))
+
+    decorators = model.__pydantic_decorators__
+    custom = {name for each in decorators.field_serializers.values() for name in each.info.fields}
+    if decorators.model_serializers or "*" in custom:
+        return ()
+    return tuple(
+        name
+        for name, field in model.__pydantic_fields__.items()
+        if not (name in custom or field.exclude or getattr(field, "exclude_if", None))
+        and not any(map(has_serializer, (field.annotation, *field.metadata)))
+    )
 
 
 def _open_record(value: Any) -> Any:

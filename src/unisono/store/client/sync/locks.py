@@ -55,7 +55,7 @@ from unisono.store.client.sync.session import Session, WaitOptions
 from unisono.store.wire.calls import LockCalls
 from unisono.store.wire.messages import NAME_BYTES_MAX
 from unisono.store.wire.payloads import LockHolder, LockInfo, to_holders, to_info
-from unisono.store.wire.values import encode_value
+from unisono.store.wire.plain_values import encode_value
 
 KIND: Final = LockCalls.kind
 LOG: Final = logging.getLogger("unisono")
