@@ -4,12 +4,13 @@ import os
 import subprocess
 from collections.abc import Callable
 from datetime import UTC, datetime
+from itertools import product
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from unisono._base.errors import UnisonoError
+from unisono._base.errors import ConfigError, UnisonoError
 from unisono._base.limits import CONFIG_BYTES_MAX
 from unisono._base.text import format_command
 from unisono._os.linux.key_file import read_cluster_key, write_key_file
@@ -18,6 +19,7 @@ from unisono.ais.daemon import main as aisd
 from unisono.cli.admin.command import _read_revocations
 from unisono.engine.commands import cmapctl
 from unisono.engine.driver.config_reloader import read_configuration
+from unisono.engine.driver.key_files import read_authkey
 from unisono.fencing.daemon import config_file
 from unisono.replication.takeover.sources import read_fence_agents
 from unisono.store.client.url import format_url, resolve_url
@@ -144,6 +146,20 @@ def test_key_in_hexadecimal_may_be_saved_by_notepad(tmp_path: Path) -> None:
     write_key_file(tmp_path / "clean", b"ab" * 32, replace=False)
     write_key_file(tmp_path / "saved", f"{'ab' * 32}\r\n".encode("utf-8-sig"), replace=False)
     assert read_cluster_key(tmp_path / "saved") == read_cluster_key(tmp_path / "clean")
+
+
+@pytest.mark.parametrize("read", [read_cluster_key, read_authkey])
+def test_key_in_utf_16_is_told_from_a_binary_key(
+    read: Callable[[Path], object], tmp_path: Path
+) -> None:
+    path = tmp_path / "key"
+    for encoding, mark, end in product(["utf-16-le", "utf-16-be"], ["", "\ufeff"], ["", "\r\n"]):
+        write_key_file(path, f"{mark}{'aB09' * 16}{end}".encode(encoding), replace=True)
+        with pytest.raises(ConfigError, match="UTF-16: save it as UTF-8"):
+            read(path)
+    for key in b"\xff\xfe" + bytes(range(128)), bytes(128), b"ab" * 64, b"a\0" * 63 + b"\x80\0":
+        write_key_file(path, key, replace=True)
+        assert read(path) == key
 
 
 def test_credentials_may_be_saved_by_notepad_and_a_huge_file_is_not_read(tmp_path: Path) -> None:

@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.hashes import SHA256, Hash
 from cryptography.hazmat.primitives.hmac import HMAC
 from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 
-from unisono._base.errors import UsageError
+from unisono._base.errors import ConfigError, UsageError
 from unisono._base.ids import Buffer
 from unisono._base.text import decode_text
 
@@ -31,6 +31,9 @@ KID_BYTES: Final = 4
 HASH_BYTES: Final = 32
 _SALT: Final = b"unisono/ust1/psk"
 _HEX_KEY: Final = re.compile(rb"[0-9a-f]{64,}")
+_HEX_KEY_IN_UTF_16: Final = re.compile(
+    rb"(?i)(?:\xff\xfe|\xfe\xff)?[\s\0]*(?:[0-9a-f]\0){63,}[0-9a-f][\s\0]*"
+)
 _ALGORITHM: Final = SHA256()
 
 
@@ -92,6 +95,16 @@ def expand_hex_key(raw: bytes) -> bytes:
         return raw
     root = hmac_sha256(_SALT, digits)
     return HKDFExpand(SHA256(), AUTHKEY_BYTES_MIN, b"ust1 hex authkey").derive(root)
+
+
+def decode_key_file(raw: bytes, path: object) -> bytes:
+    """Return the authkey in the contents of a file. Raises ConfigError for digits in UTF-16.
+
+    Those are long enough to pass for a binary key, which would differ from that of the other hosts.
+    """
+    if _HEX_KEY_IN_UTF_16.fullmatch(raw):
+        raise ConfigError(f"the key file {path} has hexadecimal digits in UTF-16: save it as UTF-8")
+    return expand_hex_key(raw)
 
 
 def derive_member_key(authkey: bytes) -> bytes:

@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from unisono._base.crypto import AUTHKEY_BYTES_MAX, expand_hex_key
+from unisono._base.crypto import AUTHKEY_BYTES_MAX, decode_key_file
 from unisono._base.errors import ConnectionLost, CsError, UnisonoError, UsageError
 from unisono._base.limits import KEYRING_SECONDS_MAX
 from unisono._os.command import EXIT_FAILED, CommandParser, between, printable, report_error
@@ -214,7 +214,7 @@ def _read_key(path: Path) -> bytes:
         key = read_key_file(path, AUTHKEY_BYTES_MAX)
     if not key:
         raise UsageError(f"key file {path} is empty")
-    return expand_hex_key(key)
+    return decode_key_file(key, path)
 
 
 def _format_error(response: KeyringResponse) -> str:

@@ -17,7 +17,12 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
 
-from unisono._base.crypto import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN, expand_hex_key
+from unisono._base.crypto import (
+    AUTHKEY_BYTES_MAX,
+    AUTHKEY_BYTES_MIN,
+    decode_key_file,
+    expand_hex_key,
+)
 from unisono._base.errors import ConfigError, UsageError
 from unisono._base.text import format_command
 from unisono._os.linux.files import sync_directory, write_atomically
@@ -177,7 +182,7 @@ def choose_key(key: bytes | str | None, key_file: object) -> bytes:
 
 def read_cluster_key(path: Path) -> bytes:
     """Return the key in a file. Raises ConfigError."""
-    key = expand_hex_key(read_key_file(path, AUTHKEY_BYTES_MAX))
+    key = decode_key_file(read_key_file(path, AUTHKEY_BYTES_MAX), path)
     if not AUTHKEY_BYTES_MIN <= len(key) <= AUTHKEY_BYTES_MAX:
         expected = f"{AUTHKEY_BYTES_MIN} to {AUTHKEY_BYTES_MAX} bytes"
         raise ConfigError(f"{path} is not a cluster key: expected {expected}")

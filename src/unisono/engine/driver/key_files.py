@@ -13,7 +13,7 @@ from typing import Final
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
 
-from unisono._base.crypto import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN, KID_BYTES, expand_hex_key
+from unisono._base.crypto import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN, KID_BYTES, decode_key_file
 from unisono._base.errors import ConfigError
 from unisono._base.ids import NodeId
 from unisono._base.limits import KEYS_RETIRED_MAX
@@ -143,7 +143,7 @@ def read_authkey(path: Path, *, allows_readers: bool = False) -> bytes | None:
         raw = read_key_file(path, AUTHKEY_BYTES_MAX, allows_readers=allows_readers)
     except MissingKeyFile:
         return None
-    return _check_size(expand_hex_key(raw), f"the key file {path}")
+    return _check_size(decode_key_file(raw, path), f"the key file {path}")
 
 
 def load_static_keys(
