@@ -25,10 +25,10 @@ and a later release may add codes and fields.
 
 | Command with `--json` | Keys |
 |---|---|
-| `unisono status` | `store.reasons`, `store.warnings`, `store.left_out`, `self_check.conditions`; only the code in `store.codes` and `store.waits` |
+| `unisono status` | `store.reasons`, `store.warnings`, `store.left_out`, `self_check.conditions`; only the code in `store.codes`, `store.waits` and `services` |
 | `unisono admin status` | `reasons`, `warnings`, `left_out` |
 | `unisono ais status` | `ais.conditions.reasons`, `ais.conditions.warnings` |
-| `unisono doctor` | The `code` of each finding that comes from one of these; all have a `cause` |
+| `unisono doctor` | The `code` of each finding that comes from one of these or concerns fencing; all have a `cause` |
 
 The first reason is the cause. A field `cause` holds a further such object. Release
 0.6.0 sends only texts, so its conditions have no fields, and most have the code `other`.

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from unisono._base.conditions import Code
 from unisono._base.limits import MIB
-from unisono.cli.doctor.report import Cause, Finding
+from unisono.cli.doctor.report import Cause, Finding, capitalize
 from unisono.cli.health import format_duration
 from unisono.replication.status import StoreCondition, StoreWait
 from unisono.store.limits import EXPIRY_WARNING_SECONDS, PRODUCER_PERCENT_MAX
@@ -129,7 +129,7 @@ def _describe(fault: StoreCondition, text: str = "") -> Finding:
     default = "Run `unisono doctor` for each voter", Cause.WAITING
     if fault.code == Code.VOTER_LAGGING and (lag := fault.fields["lag"]):
         text = f"The voter {fault.fields['member']} is lagging by {lag:,} log entries"
-    text = text or fault.text[:1].upper() + fault.text[1:]
+    text = text or capitalize(fault.text)
     return Finding(text, *_REMEDIES.get(fault.code, default), code=fault.code)
 
 
