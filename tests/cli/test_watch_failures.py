@@ -274,6 +274,18 @@ def test_frozen_member_is_noticed_long_before_its_timeout(store: Overview) -> No
     assert Cluster(1).run(main()) == ["healthy", "unknown", "healthy"]
 
 
+def test_link_that_works_again_is_not_listed_with_one_that_is_still_down() -> None:
+    status = healthy()
+    status["diagnosis"]["incidents"] = [
+        incident("link_down", 2, "link 0 is down", -20, link=0, end=START - 12),
+        incident("link_down", 3, "link 0 is down", -20, link=0),
+    ]
+    assert sorted((each.text, each.extent) for each in read_events(status)) == [
+        ("host2 to host1: link 0 is down", "lasted 8 s"),
+        ("host3 to host1: link 0 is down", "ongoing"),
+    ]
+
+
 def test_deepest_queue_is_listed_among_many() -> None:
     index = QueueIndex()
     for number in range(300):

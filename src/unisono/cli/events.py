@@ -87,7 +87,8 @@ def read_events(status: Status, remembered: Iterable[IncidentStatus] = ()) -> li
     events = [
         _merge(node, reports, names, local, is_ongoing=any(id(x) in ongoing for x in reports))
         for concurrent in _group_concurrent(incidents)
-        for node, reports in _group_by_node(concurrent, local)
+        for part in _separate_recovered(concurrent, ongoing)
+        for node, reports in _group_by_node(part, local)
     ]
     return sorted(events, key=lambda event: event.time)[::-1]
 
@@ -121,6 +122,24 @@ def _group_concurrent(incidents: Iterable[IncidentStatus]) -> list[list[Incident
             groups.append(group)
         group.append(incident)
     return groups
+
+
+def _separate_recovered(
+    incidents: list[IncidentStatus], ongoing: set[int]
+) -> list[list[IncidentStatus]]:
+    """Set apart the links that work again, lest a lasting fault of another one speak for them."""
+
+    def ends(incident: IncidentStatus) -> frozenset[int | None]:
+        return frozenset((incident["node"], incident["reporter"]))
+
+    faulty = {ends(each) for each in incidents if id(each) in ongoing}
+    if not faulty or incidents[0]["kind"] not in LINK_KINDS:
+        return [incidents]
+    recovered = {ends(each) for each in incidents if each["end"] is not None} - faulty
+    return [
+        [each for each in incidents if ends(each) in recovered],
+        [each for each in incidents if ends(each) not in recovered],
+    ]
 
 
 def _group_by_node(
