@@ -51,6 +51,7 @@ def test_repeated_exclusions_are_counted(state: str, cause: str, text: str) -> N
     ("members", "state", "cause", "text"),
     [
         ([1], "excluded", "silent", "carry no packets"),
+        ([1, 2, 3], "suspect", "", "have just gone quiet"),
         ([1, 2, 3], "suspect", "lossy", "lose too many packets"),
     ],
 )

@@ -191,6 +191,10 @@ class Code(StrEnum):
         "upgrade with `unisono admin raise-level`",
     )
     VOTER_ABSENT = "voter_absent", "the voter {member} is absent"
+    VOTER_UNREACHABLE = (
+        "voter_unreachable",
+        "the voter {member} is absent, or this member is cut off from it",
+    )
     VOTER_LAGGING = "voter_lagging", "the voter {member} is lagging"
     TOO_FEW_VOTERS = "too_few_voters", "the cluster has only {voters} of {size} voters"
     DISK_STALLED = "disk_stalled", "a disk write on {member} has been pending for {seconds} s"

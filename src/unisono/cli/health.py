@@ -35,6 +35,7 @@ CAUSES: Final = {
     "joining": "its admission is under way",
 }
 _LINK_FAULTS: Final = {
+    "": "have just gone quiet",  # the peer is suspect, and there is no verdict yet
     "silent": "carry no packets",
     "one_way": "work in only one direction",
     "narrow": "have too small a path MTU",
@@ -121,7 +122,9 @@ def describe_isolation(status: Status) -> str:
     """
     peers = status.get("daemon", {}).get("transport", {}).get("health", ())
     running = [peer for peer in peers if peer["state"] != "absent"]
-    faulty = {x["node"]: x["cause"] for x in running if x["cause"] in _LINK_FAULTS}
+    faulty = {
+        x["node"]: x["cause"] for x in running if is_unhealthy(x) and x["cause"] in _LINK_FAULTS
+    }
     has_prevailed = status.get("quorate") and faulty.keys().isdisjoint(status.get("members", ()))
     if 2 * len(faulty) <= len(running) or has_prevailed:
         return ""

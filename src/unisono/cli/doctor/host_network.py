@@ -34,6 +34,8 @@ SAMPLE_SECONDS: Final = 0.5
 FAULT_SAMPLE_SECONDS: Final = 3.0
 """How long traffic is observed if something is amiss, so that it includes a few heartbeats."""
 REPLY_SECONDS: Final = 0.3
+PORT_PROBE_SECONDS: Final = 0.01
+PORT_PROBES_MAX: Final = 200
 PACKETS_MAX: Final = 20_000
 """The number of packets after which an observation ends early."""
 _IP_KERNEL_ERROR: Final = 2
@@ -100,6 +102,8 @@ def _confirm_exits(status: Status, links: list[LocalLink]) -> set[int]:
     """Probe only the nodes that the daemon has probed itself, which never run Corosync."""
     incidents = status["diagnosis"]["incidents"] if "diagnosis" in status else []
     exited = {item["node"] for item in incidents if item["kind"] == Kind.EXITED}
+    peers = status.get("daemon", {}).get("transport", {}).get("peers", ())
+    exited -= {peer["node"] for peer in peers if any(link["up"] for link in peer["links"])}
     with ThreadPoolExecutor() as pool:
         results = [
             (node, pool.submit(is_port_closed, address, link.port))
@@ -221,14 +225,20 @@ def count_flows(address: str, seconds: float) -> Counter[Flow]:
 
 
 def is_port_closed(address: str, port: int) -> bool:
-    """Return True if an empty datagram, which unisonod ignores, is refused."""
+    """Return True if an empty datagram, which unisonod ignores, is refused.
+
+    Linux sends each host one ICMP error a second (icmp_ratelimit in ip-sysctl.rst), and the
+    daemon's pings compete for it, so a single probe would usually get no answer.
+    """
     family, _, _, _, target = socket.getaddrinfo(address, port, flags=socket.AI_NUMERICHOST)[0]
     with socket.socket(family, socket.SOCK_DGRAM) as probe:
-        probe.settimeout(REPLY_SECONDS)
+        probe.settimeout(PORT_PROBE_SECONDS)
         try:
             probe.connect(target)
-            probe.send(b"")
-            probe.recv(1)
+            for _ in range(PORT_PROBES_MAX):
+                probe.send(b"")
+                with suppress(TimeoutError):
+                    probe.recv(1)
         except OSError as error:
             return isinstance(error, ConnectionRefusedError)
     return False

@@ -48,6 +48,10 @@ _REMEDIES: Final[dict[str, tuple[str, Cause]]] = {
     ),
     Code.BOTH_WROTE: (_REPAIR_SPLIT, Cause.UNSAFE_FENCING),
     Code.VOTER_ABSENT: (_START_VOTER, Cause.VOTER_ABSENT),
+    Code.VOTER_UNREACHABLE: (
+        "Start that member if it is down, or else check the network between the two",
+        Cause.VOTER_ABSENT,
+    ),
     Code.VOTER_LAGGING: (
         "Unless it has just started, check its disk, its CPU load and its log",
         Cause.VOTER_LAGGING,

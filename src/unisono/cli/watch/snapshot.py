@@ -16,6 +16,7 @@ from unisono.cli.events import Event, is_stale
 from unisono.cli.health import (
     Names,
     describe_health,
+    describe_isolation,
     describe_own_exclusion,
     format_rejection,
     is_unhealthy,
@@ -243,7 +244,8 @@ def _state(status: Status, node: int) -> tuple[str, str]:
         return "excluded", own_exclusion
     is_member = node in status.get("members", ())
     transport = status.get("daemon", {}).get("transport", {})
-    if not own_exclusion:  # an excluded node's verdicts on the others have no effect
+    # An excluded node's verdicts on the others have no effect, and an isolated one's may be wrong.
+    if not (own_exclusion or describe_isolation(status)):
         for health in transport.get("health", ()):
             if health["node"] == node and is_unhealthy(health):
                 is_outside = health["state"] == "suspect" and not is_member
@@ -261,6 +263,8 @@ def _warnings(status: Status) -> Iterator[str]:
     daemon = status.get("daemon", {})
     if cause := describe_own_exclusion(status):
         yield f"the other nodes have excluded this node: {cause}"
+    elif isolation := describe_isolation(status):
+        yield isolation
     yield from list_device_faults(status)
     if count := daemon.get("clients_lagging"):
         yield f"local clients that delay their groups by reading too slowly: {count}"

@@ -161,6 +161,8 @@ def _rank_member(member: StoreMember) -> tuple[object, ...]:
 
 def _list_members(store: Overview) -> Table:
     own = {store.member: "no daemon"} if _is_cut_off(store) else {}
+    if store.is_outnumbered:
+        own |= {each.id: "unreachable" for each in store.members if each.state == "absent"}
     rows: list[tuple[str, ...]] = [
         (
             x.name,

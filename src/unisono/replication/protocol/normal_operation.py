@@ -116,6 +116,8 @@ class ActiveView:
         count, because the next view need not ask it."""
         self.surveyed: dict[ProcessId, int] = {}
         """The same according to `ViewOk`, for operators. Reads rely on it committing nothing."""
+        self.answers = 0
+        """The number of `ViewOk` messages, which shows operators that this replica is heard."""
         self.announced: ViewStarted | None = None
         self.busy_ticks = BUSY_TICKS
         """0 if this replica is idle: no client depends on how soon it executes an entry."""

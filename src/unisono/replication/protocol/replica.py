@@ -439,6 +439,7 @@ class ReplicaCore:
 
     def _on_view_ok(self, message: ViewOk, sender: ProcessId, view: ActiveView) -> None:
         view.surveyed[sender] = message.stored
+        view.answers += 1
         if sender == view.primary and isinstance(self._role, Backup):
             self._role.silent_ticks = 0
         self.reads.on_view_ok(message, sender, view, self._me)

@@ -3,7 +3,8 @@
 import { storeGraphs } from "./charts.js";
 import { $, html, note, prose, setText, update } from "./dom.js";
 
-const STATE_CLASSES = { present: "present", lagging: "lagging", absent: "absent", "no daemon": "absent" };
+const STATE_CLASSES = { present: "present", lagging: "lagging", absent: "absent", "no daemon": "absent",
+  unreachable: "absent" };
 
 function table({ title, columns, rows, omission }, age) {
   const state = columns.indexOf("state");

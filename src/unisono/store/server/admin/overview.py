@@ -111,6 +111,12 @@ class Overview(StoreStatus):
         return self.is_available and self.commit_latency.pending_seconds < STALL_SECONDS
 
     @property
+    def is_outnumbered(self) -> bool:
+        """Whether the member misses so many voters that they may be running without it."""
+        absent = [each for each in self.missing_voters if each.state == "absent"]
+        return not self.is_available and 2 * len(absent) >= len(self.voters)
+
+    @property
     def verdict(self) -> Verdict:
         """The one judgement that `status`, `doctor`, the page and the metrics show."""
         if not self.is_ready:
@@ -135,7 +141,8 @@ class Overview(StoreStatus):
         yield from (each for each in self.warnings if each.code == Code.BOTH_WROTE)
         for each in self.missing_voters:
             if each.state == "absent":
-                yield report(Condition(Code.VOTER_ABSENT, member=each.name))
+                code = Code.VOTER_UNREACHABLE if self.is_outnumbered else Code.VOTER_ABSENT
+                yield report(Condition(code, member=each.name))
             elif self.is_available:  # otherwise, it may be this member that lags
                 yield report(Condition(Code.VOTER_LAGGING, member=each.name, lag=each.lag or 0))
         if 0 < (voters := len(self.voters)) < self.size:

@@ -17,7 +17,7 @@ from unisono._base.errors import UsageError
 from unisono._os.wall_clock import wall_time
 from unisono.replication.admin import observe, wait_until
 from unisono.replication.driver import ReplicaDriver
-from unisono.replication.status import StoreStatus, describe_cluster, hide_others
+from unisono.replication.status import StoreStatus, describe_cluster, find_slow_disks, hide_others
 from unisono.store.server.admin.overview import (
     ROWS_MAX,
     STALL_SECONDS,
@@ -60,9 +60,15 @@ async def measure_replica(driver: ReplicaDriver) -> StoreStatus:
         if (started_at := meter.started_at) is not None:
             seconds = started_at + STALL_SECONDS - now
             await _wait(driver, lambda: meter.started_at != started_at, seconds)
-    if driver.is_synced:
-        return await observe(driver)
-    return describe_cluster(driver, driver.core.state.commit)
+    if not driver.is_synced or (view := driver.core.view) is None:
+        return describe_cluster(driver, driver.core.state.commit)
+    index, answers = driver.core.state.commit, view.answers
+    status = await observe(driver)
+    unheard = find_slow_disks(driver.core, index) - {driver.core.state.member}
+    if unheard and driver.core.view is view and view.answers == answers:
+        # If nobody answers, this member may be cut off, and the others need not lag at all.
+        return replace(status, members=hide_others(status.members, status.member))
+    return status
 
 
 async def _wait(driver: ReplicaDriver, condition: Callable[[], object], seconds: float) -> None:
