@@ -6,9 +6,10 @@ Work is counted in function calls, of the client and the member together.
 import asyncio
 import cProfile
 import resource
+import selectors
 import signal
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import ExitStack, asynccontextmanager, contextmanager
 from dataclasses import KW_ONLY, dataclass
 from inspect import isawaitable
 from pathlib import Path
@@ -28,6 +29,7 @@ from unisono.testing import Cluster
 
 MEMORY_BYTES_MAX = 2_048 * MIB
 CPU_SECONDS_MAX = 400
+OPEN_FILES = 16_384
 REFUSAL_BYTES_MAX = 24 * MIB
 REFUSAL_CALLS_MAX = 2_000_000
 """A walk may visit as many items as a request has bytes before it knows that they do not fit."""
@@ -55,7 +57,7 @@ class Scene(NamedTuple):
 
 
 @contextmanager
-def capped() -> Iterator[None]:
+def capped(bytes_max: int = MEMORY_BYTES_MAX) -> Iterator[None]:
     """Turn a runaway into a failure, before it takes the host with it."""
 
     def stop(*_: object) -> NoReturn:
@@ -63,7 +65,7 @@ def capped() -> Iterator[None]:
 
     size = int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize()
     before, handler = resource.getrlimit(resource.RLIMIT_AS), signal.signal(signal.SIGPROF, stop)
-    resource.setrlimit(resource.RLIMIT_AS, (size + MEMORY_BYTES_MAX, before[1]))
+    resource.setrlimit(resource.RLIMIT_AS, (size + bytes_max, before[1]))
     signal.setitimer(signal.ITIMER_PROF, CPU_SECONDS_MAX)
     try:
         yield
@@ -88,7 +90,12 @@ async def losing_nothing(client: unisono.Cluster, gateway: Gateway) -> AsyncIter
     assert connection in gateway.connections
 
 
-def run(check: Callable[[Scene], Awaitable[None]], directory: Path, patch: Any) -> None:
+def run(
+    check: Callable[[Scene], Awaitable[None]],
+    directory: Path,
+    patch: Any,
+    bytes_max: int = MEMORY_BYTES_MAX,
+) -> None:
     members, check_invariants = Members(cluster := Cluster(1)), Catalog.check_invariants
     patch.setattr(Catalog, "check_invariants", lambda _: None)  # its work would be counted
 
@@ -115,8 +122,44 @@ def run(check: Callable[[Scene], Awaitable[None]], directory: Path, patch: Any) 
         check_invariants(gateway.member.catalog)
         members.kill()
 
-    with capped():
+    with capped(bytes_max):
         cluster.run(main(), hours=1)
+
+
+class Host(NamedTuple):
+    """A process that may open many real sockets."""
+
+    directory: Path
+    patch: pytest.MonkeyPatch
+    stack: ExitStack
+
+    def limit_open_files(self, count: int) -> None:
+        before = resource.getrlimit(resource.RLIMIT_NOFILE)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (min(count, before[1]), before[1]))
+        self.stack.callback(resource.setrlimit, resource.RLIMIT_NOFILE, before)
+
+
+class _ImpatientSelector(selectors.DefaultSelector):
+    """Skips the time in which no socket is ready. Local sockets deliver during the send call."""
+
+    now = 0.0
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        if not (events := super().select(0 if timeout is not None else None)):
+            self.now += timeout or 0
+        return events
+
+
+def run_on_host(check: Callable[[Any], Awaitable[None]], directory: Path, patch: Any) -> None:
+    async def main() -> None:
+        with ExitStack() as stack:
+            (host := Host(directory, patch, stack)).limit_open_files(OPEN_FILES)
+            await check(host)
+
+    loop = asyncio.SelectorEventLoop(selector := _ImpatientSelector())
+    patch.setattr(loop, "time", lambda: selector.now)
+    with capped(), asyncio.Runner(loop_factory=lambda: loop) as runner:
+        runner.run(main())
 
 
 async def finish(function: Callable[..., Any], *arguments: Any) -> Any:
@@ -135,8 +178,21 @@ class Row:
 
     value: int
     _: KW_ONLY
-    figures: tuple[int, ...] = ()
+    figures: tuple[float, ...] = ()
+    is_shown: bool = True
+    """If not, `value` follows from other figures, or is a default that the row does not repeat."""
+    unit: int = 1
+    """What one item of a `Ceiling` takes of `value`, or the seconds in a unit of a `Timeout`."""
+    has_sockets: bool = False
+    """Whether `check` gets a `Host` instead of a `Scene`."""
+    memory_bytes_max: int = MEMORY_BYTES_MAX
     mark: str = ""
+
+    def run(self, directory: Path, patch: pytest.MonkeyPatch) -> None:
+        if self.has_sockets:
+            run_on_host(self.check, directory, patch)
+        else:
+            run(self.check, directory, patch, self.memory_bytes_max)
 
     async def check(self, scene: Scene) -> None:
         raise NotImplementedError
@@ -147,7 +203,7 @@ class Size(Row):
     """A limit on one call, which `use` makes with the result of `build(size)`."""
 
     build: Callable[[int], Any]
-    use: Callable[[Scene, Any], Any]
+    use: Callable[[Any, Any], Any]
     error: str
     far: int = 0
     """A size that would exceed the caps if it were processed. The default is 100 times `value`."""
@@ -219,26 +275,66 @@ class Capacity(Row):
 class Ceiling(Row):
     """A limit that refuses nothing. `observe(scene, size)` returns how much of `size` is left."""
 
-    observe: Callable[[Scene, int], Any]
+    observe: Callable[[Any, int], Any]
     far: int = 0
 
     async def check(self, scene: Scene) -> None:
         async def expect(size: int) -> None:
             left = await finish(self.observe, scene, size)
-            assert left == min(size, self.value), f"{left} of {size}"
+            assert left == min(size, most), f"{left} of {size}"
 
+        most = self.value // self.unit
         await expect(1)
-        quarter = await count_calls(expect, self.value // 4)
-        assert await count_calls(expect, self.value) <= 4 * GROWTH_MAX * quarter + NOISE_CALLS
-        await expect(self.value + 1)
-        await expect(self.far or 10 * self.value)
+        quarter = await count_calls(expect, most // 4)
+        assert await count_calls(expect, most) <= 4 * GROWTH_MAX * quarter + NOISE_CALLS
+        await expect(most + 1)
+        await expect(self.far or 10 * most)
 
 
-class Elsewhere:
-    """A limit on a rate, a time or a buffer, whose tests need a rig of their own.
+@dataclass
+class Timeout(Row):
+    """A limit on seconds. `start(scene, size)` returns a function that counts the peers left."""
 
-    Many of them lower the limit first, so only its `figures` are compared with the manual.
-    """
+    start: Callable[[Any, int], Any]
+    slack: float = 0.01
+    """The interval at which the time is checked."""
 
-    def __init__(self, file: str, *tests: str, figures: tuple[float, ...] = ()) -> None:
-        self.file, self.tests, self.figures = file, tests, figures
+    async def check(self, scene: Scene) -> None:
+        count_left, seconds = await self.start(scene, 20), self.value * self.unit
+        await asyncio.sleep(seconds - 0.1)
+        assert count_left() == 20
+        await asyncio.sleep(0.1 + 2 * self.slack)
+        assert count_left() == 0
+
+
+@dataclass
+class Share(Row):
+    """A percentage of the time. `measure(scene, percent)` asks for one, and returns what it got."""
+
+    measure: Callable[[Scene, int], Any]
+
+    async def check(self, scene: Scene) -> None:
+        for percent in self.value // 2, self.value, 10 * self.value:
+            share = await self.measure(scene, percent)
+            assert share == pytest.approx(min(percent, self.value), rel=0.15)
+
+
+@dataclass
+class Script(Row):
+    """A limit of its own kind, which `exceed(scene)` reaches and exceeds."""
+
+    exceed: Callable[[Any], Any]
+
+    async def check(self, scene: Scene) -> None:
+        await finish(self.exceed, scene)
+
+
+@dataclass
+class Standalone(Row):
+    """The same, for a function that starts its own event loop or needs none."""
+
+    exceed: Callable[[pytest.MonkeyPatch], Any]
+
+    def run(self, directory: Path, patch: pytest.MonkeyPatch) -> None:
+        with capped():
+            self.exceed(patch)

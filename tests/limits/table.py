@@ -17,7 +17,20 @@ from tests.engine.config import texts
 from tests.engine.core.test_node_core import Ring, Services, run_once
 from tests.engine.services.bus import cluster as connect_nodes
 from tests.engine.services.test_cmap import MapClient
-from tests.limits.checks import Capacity, Ceiling, Elsewhere, Row, Scene, Size
+from tests.limits import cores, raw_clients, sockets
+from tests.limits.checks import (
+    Capacity,
+    Ceiling,
+    Row,
+    Scene,
+    Script,
+    Share,
+    Size,
+    Standalone,
+    Timeout,
+)
+from tests.store.server.gateway import test_hostile
+from tests.store.state import test_job_queue
 from tests.store.state.test_lock_table import ONE, Table
 from tests.store.support.raw_client import RawClient
 from unisono._base import limits as base
@@ -43,6 +56,7 @@ from unisono.store import limits
 from unisono.store.commands.member.service import COMMIT_INTERVAL_SECONDS_MIN, _SharedJob
 from unisono.store.server import queries
 from unisono.store.server.gateway import budget
+from unisono.store.server.gateway.server import LIVENESS_INTERVAL_SECONDS
 from unisono.store.state.job_queue import _back_off
 from unisono.store.wire.calls import Need, QueryType
 from unisono.store.wire.messages import FENCES_MAX, NAME_BYTES_MAX
@@ -97,47 +111,59 @@ def track(scene: Scene, number: int) -> None:
     expect_ok(scene.kept[number % len(scene.kept)].track(b"", token=number)[0])
 
 
-_BUDGET, _READERS = "engine/ipc/test_budget.py", "engine/services/test_readers.py"
-LOCAL_CLIENTS: dict[str, Row | Elsewhere] = {
-    "File descriptors, all clients": Elsewhere(
-        _BUDGET,
-        "released_descriptors_return_to_the_budget",
-        figures=(base.DESCRIPTORS_RESERVED, base.CLIENT_DESCRIPTORS_MAX),
+LOCAL_CLIENTS: dict[str, Row | tuple[Row, ...]] = {
+    "File descriptors, all clients": Script(
+        base.CLIENT_DESCRIPTORS_MAX,
+        sockets.fill_descriptors,
+        figures=(base.DESCRIPTORS_RESERVED,),
+        has_sockets=True,
+        mark="slow",
     ),
-    "File descriptors, per user": Elsewhere(_BUDGET, "greedy_users_leave_room_for_the_next_one"),
-    "File descriptors, per connection": Elsewhere(
-        "engine/ipc/test_server.py", "user_over_its_limit_is_refused_until_a_client_leaves"
+    "File descriptors, per user": Ceiling(
+        base.CLIENT_DESCRIPTORS_MAX // 2 - 1,
+        sockets.connect_as_one_user,
+        far=6_000,
+        unit=2,
+        is_shown=False,
+        has_sockets=True,
+        mark="slow",
     ),
-    "Connections that have not sent any data": Elsewhere(
-        _BUDGET,
-        "excess_handshake_aborts_oldest_of_same_user",
-        figures=(engine.HANDSHAKES_PER_UID_MAX, base.HANDSHAKE_SECONDS_MAX),
+    "File descriptors, per connection": tuple(
+        Ceiling(
+            base.CLIENT_DESCRIPTORS_MAX // 2 - 1,
+            partial(sockets.connect_as_one_user, kind=kind),
+            far=2_000,
+            unit=each,
+            figures=(each, 2),
+            is_shown=False,
+            has_sockets=True,
+            mark="slow",
+        )
+        for kind, each in (("shm", 9), ("socket", 6))
     ),
-    "Connections from unauthorised users": Elsewhere(
-        _BUDGET,
-        "refused_peers_share_a_small_fixed_allowance",
-        figures=(engine.UNAUTHORIZED_HANDSHAKES_MAX,),
+    "Connections that have not sent any data": (
+        Ceiling(
+            engine.HANDSHAKES_PER_UID_MAX, sockets.connect_silently, has_sockets=True, mark="long"
+        ),
+        Timeout(base.HANDSHAKE_SECONDS_MAX, sockets.start_silent_clients, has_sockets=True),
     ),
-    "Unread messages, per client": Elsewhere(
-        "engine/ipc/test_connection.py",
-        "output_limit_depends_on_service",
-        figures=(engine.CLIENT_OUTPUT_BYTES_SLOW,),
+    "Connections from unauthorised users": Ceiling(
+        engine.UNAUTHORIZED_HANDSHAKES_MAX, sockets.connect_as_strangers, far=800, has_sockets=True
     ),
-    "Read rate of a lagging client": Elsewhere(
-        _READERS,
-        "only_clients_without_real_progress_stall",
-        figures=(engine.CLIENT_PROGRESS_BYTES_MIN, engine.CLIENT_STALL_MS / 1000),
+    "Unread messages, per client": Script(
+        engine.CLIENT_OUTPUT_BYTES_SLOW, cores.leave_messages_unread
     ),
-    "Unread messages, per client that is not stalled": Elsewhere(
-        _READERS,
-        "slow_reader_is_buffered_for_before_it_sets_the_pace",
-        figures=(engine.CLIENT_OUTPUT_BYTES_PACED,),
+    "Read rate of a lagging client": Script(
+        engine.CLIENT_PROGRESS_BYTES_MIN,
+        cores.read_slowly,
+        figures=(engine.CLIENT_STALL_MS / 1000,),
     ),
-    "Unread messages, all clients": Elsewhere(
-        _READERS,
-        "largest_stalled_clients_are_evicted_at_total_limit",
-        "many_small_backlogs_hold_their_groups_but_not_a_client_that_keeps_up",
-        figures=(engine.CLIENTS_OUTPUT_BYTES_MAX,),
+    "Unread messages, per client that is not stalled": Script(
+        engine.CLIENT_OUTPUT_BYTES_PACED, cores.flood_slow_reader
+    ),
+    "Unread messages, all clients": (
+        Script(engine.CLIENTS_OUTPUT_BYTES_MAX // 2, cores.run_low_on_memory),
+        Ceiling(engine.CLIENTS_OUTPUT_BYTES_MAX, cores.stall_clients, far=4_096, unit=8 * MIB),
     ),
     "Unsent messages, per client": Capacity(
         engine.CLIENT_QUEUED_BYTES_MAX,
@@ -245,55 +271,85 @@ async def write_to(scene: Scene, name: str) -> None:
     await (await scene.client.open(name, unisono.Dict)).set("key", 1)
 
 
-_HOSTILE, _FLOODS = "store/server/gateway/test_hostile.py", "store/server/gateway/test_floods.py"
-REMOTE_CLIENTS: dict[str, Row | Elsewhere] = {
+_large_writes = partial(
+    raw_clients.count_in_progress, send=partial(raw_clients.write, size=128 * KIB)
+)
+REMOTE_CLIENTS: dict[str, Row | tuple[Row, ...]] = {
     "Connections": Ceiling(budget.CONNECTIONS_MAX, connect_all, far=6_000, mark="slow"),
-    "TLS handshakes in progress": Elsewhere(
-        _FLOODS,
-        "expensive_stages_hold_fewer_peers",
-        "flood_leaves_memory_and_descriptors",
-        figures=(
+    "TLS handshakes in progress": (
+        Ceiling(
             budget.HANDSHAKES_MAX,
-            budget.BEGUN_HANDSHAKES_MAX,
+            partial(sockets.begin_handshakes, make=bytes),
+            has_sockets=True,
+            mark="slow",
+        ),
+        Ceiling(
+            budget.BEGUN_HANDSHAKES_MAX, sockets.begin_handshakes, has_sockets=True, mark="slow"
+        ),
+        Ceiling(
             budget.IRREGULAR_HANDSHAKES_MAX,
+            partial(sockets.begin_handshakes, make=partial(sockets.make_part_of_a_hello, 100)),
+            has_sockets=True,
         ),
     ),
-    "Size of a handshake": Elsewhere(
-        _FLOODS,
-        "largest_credentials_fit_in_a_handshake",
-        "expensive_stages_hold_fewer_peers",
-        figures=(budget.HANDSHAKE_BYTES_MAX,),
+    "Size of a handshake": Size(
+        budget.HANDSHAKE_BYTES_MAX,
+        sockets.make_part_of_a_hello,
+        sockets.send_handshake,
+        "failed_handshakes",
+        overhead=1,
+        has_sockets=True,
     ),
-    "Duration of a handshake": Elsewhere(
-        "store/server/gateway/test_authentication.py",
-        "strangers_do_not_lock_out_a_client",
-        figures=(budget.HANDSHAKE_SECONDS_MAX,),
+    "Duration of a handshake": Timeout(
+        int(budget.HANDSHAKE_SECONDS_MAX), sockets.start_handshakes, has_sockets=True
     ),
-    "Silence": Elsewhere(
-        _HOSTILE,
-        "silent_clients_are_disconnected",
-        figures=(
-            budget.HELLO_SECONDS_MAX,
-            budget.SILENCE_SECONDS_MAX,
-            budget.IDLE_SECONDS_MAX / 60,
+    "Silence": (
+        Timeout(int(budget.HELLO_SECONDS_MAX), raw_clients.fall_silent, LIVENESS_INTERVAL_SECONDS),
+        Timeout(
+            int(budget.SILENCE_SECONDS_MAX),
+            partial(raw_clients.fall_silent, data=b"\x10\0"),
+            LIVENESS_INTERVAL_SECONDS,
+        ),
+        Timeout(
+            int(budget.IDLE_SECONDS_MAX / 60),
+            partial(raw_clients.fall_silent, data=b""),
+            LIVENESS_INTERVAL_SECONDS,
+            unit=60,
+            mark="long",
         ),
     ),
-    "CPU time for requests": Elsewhere(
-        _HOSTILE,
-        "costly_commands_get_a_share_of_the_loop",
-        figures=(100 * budget.CONNECTION_SHARE.rate, 100 * budget.IDENTITY_SHARE.rate),
+    "CPU time for requests": tuple(
+        Share(
+            round(100 * share.rate),
+            partial(raw_clients.measure_share, clients=clients, has_data=has_data),
+            mark="long",
+        )
+        for share, clients, has_data in (
+            (budget.CONNECTION_SHARE, 1, True),
+            (budget.IDENTITY_SHARE, 8, True),
+            (budget.RENEWAL_SHARE, 8, False),
+        )
     ),
-    "CPU time for answering waiting calls, such as watches": Elsewhere(
-        _HOSTILE, "costly_reads_get_a_share_of_the_loop", figures=(100 * budget.FAN_OUT_SHARE.rate,)
+    "CPU time for answering waiting calls, such as watches": Standalone(
+        round(100 * budget.FAN_OUT_SHARE.rate),
+        partial(test_hostile.test_costly_reads_get_a_share_of_the_loop, "poll", "FAN_OUT"),
     ),
-    "Requests in progress": Elsewhere(
-        _HOSTILE,
-        "costly_commands_get_a_share_of_the_loop",
-        figures=(
+    "Requests in progress": (
+        Ceiling(
             budget.REQUESTS_IN_FLIGHT_MAX,
+            partial(raw_clients.count_in_progress, send=raw_clients.write),
+            far=800,
+        ),
+        Ceiling(
             budget.READS_IN_FLIGHT_MAX,
-            budget.REQUEST_BYTES_IN_FLIGHT_MAX,
+            partial(raw_clients.count_in_progress, send=raw_clients.read),
+        ),
+        Ceiling(budget.REQUEST_BYTES_IN_FLIGHT_MAX, _large_writes, unit=128 * KIB),
+        Ceiling(
             budget.IDENTITY_BYTES_IN_FLIGHT_MAX,
+            partial(_large_writes, clients=8),
+            unit=128 * KIB,
+            mark="long",
         ),
     ),
     "Arguments of one command": Size(
@@ -304,13 +360,16 @@ REMOTE_CLIENTS: dict[str, Row | Elsewhere] = {
         overhead=16,
         mark="long",
     ),
-    "Unread replies": Elsewhere(
-        _HOSTILE, "slow_reader_gets_everything_and_delays_nobody", figures=(budget.WRITE_BYTES,)
-    ),
-    "Buffered requests and replies": Elsewhere(
-        _HOSTILE,
-        "client_that_does_not_read_is_dropped",
-        figures=(budget.BACKLOG_BYTES_MAX, budget.BUFFER_BYTES_MAX),
+    "Unread replies": Script(budget.WRITE_BYTES, raw_clients.leave_replies_unread),
+    "Buffered requests and replies": (
+        Script(budget.BACKLOG_BYTES_MAX, raw_clients.buffer_for_one_client, mark="slow"),
+        Ceiling(
+            budget.BUFFER_BYTES_MAX,
+            raw_clients.buffer_for_many_clients,
+            far=200,
+            unit=16 * MIB,
+            mark="slow",
+        ),
     ),
     "Result of one read": Size(
         limits.RESULT_BYTES_MAX, bytes, read_result, "too large", HUGE, 8, mark="long"
@@ -396,16 +455,11 @@ def count_uidgid_files(scene: Scene, size: int) -> int:
     return len(read_uidgid_files(str(scene.directory / "corosync.conf")))
 
 
-_LINKS = "engine/net/links/test_links.py"
-LINKS_AND_FILES: dict[str, Row | Elsewhere] = {
+LINKS_AND_FILES: dict[str, Row | tuple[Row, ...]] = {
     "Links, per node": Size(base.LINKS_MAX, with_links, load, "ring7_addr"),
-    "Path MTU": Elsewhere(
-        "engine/net/links/test_path_mtu.py",
-        "link_below_minimum_is_down_until_repaired",
-        figures=(engine.PAYLOAD_BYTES_MIN,),
-    ),
+    "Path MTU": Script(engine.PAYLOAD_BYTES_MIN, cores.narrow_path),
     "knet_mtu": Ceiling(65_535, choose_mtu),
-    "Round-trip time": Elsewhere(_LINKS, "link_is_down_while_round_trips_exceed_timeout"),
+    "Round-trip time": Script(400, cores.delay_path, is_shown=False),
     "Unanswered heartbeats, per link": Ceiling(
         engine.HEARTBEATS_OUTSTANDING_MAX, count_recognised_heartbeats
     ),
@@ -589,9 +643,7 @@ def colliding(size: int) -> dict[int, int]:
     return dict.fromkeys((each * (2**61 - 1) for each in range(2 * size)), 0) | {-2: bytes(2_000)}
 
 
-_QUOTA, _JOBS = "store/state/test_quota.py", "store/state/test_job_queue.py"
-_LOCKS = "store/state/test_lock_table.py"
-OBJECTS: dict[str, Row | Elsewhere] = {
+OBJECTS: dict[str, Row | tuple[Row, ...]] = {
     "Size of one operation or command": Size(
         limits.OPERATION_BYTES_MAX,
         bytes,
@@ -602,13 +654,24 @@ OBJECTS: dict[str, Row | Elsewhere] = {
         others=_OVERSIZED,
         mark="long",
     ),
-    "Memory of all objects": Capacity(
-        limits.QUOTA_BYTES,
-        lambda scene, number: scene.items.set(number, bytes(16 * KIB)),
-        "QuotaExceeded",
-        range(480, 513),
-        set_small_quota,
-        mark="long",
+    "Memory of all objects": (
+        Capacity(
+            limits.QUOTA_BYTES,
+            lambda scene, number: scene.items.set(number, bytes(16 * KIB)),
+            "QuotaExceeded",
+            range(480, 513),
+            set_small_quota,
+            mark="long",
+        ),
+        Capacity(
+            limits.QUOTA_BYTES,
+            lambda scene, number: scene.items.set(number, bytes(512 * KIB)),
+            "QuotaExceeded",
+            range(2_000, 2_049),
+            at_once=8,
+            memory_bytes_max=5 * limits.QUOTA_BYTES,  # the simulated disk is in memory too
+            mark="slow",
+        ),
     ),
     "Size of the key of a Dict or a job": Size(
         limits.KEY_BYTES_MAX,
@@ -624,9 +687,7 @@ OBJECTS: dict[str, Row | Elsewhere] = {
         r"key is nested too deeply \(maximum depth 16\)",
         far=100_000,
     ),
-    "Value in Django's cache": Elsewhere(
-        "contrib/test_cache_store.py", "value_or_batch_may_exceed_the_cache"
-    ),
+    "Value in Django's cache": Standalone(48 * MIB, cores.cache_large_values, mark="slow"),
     "Keys in one update or transaction": Size(
         limits.KEYS_PER_COMMAND_MAX,
         lambda size: dict.fromkeys(range(size), 1),
@@ -656,10 +717,8 @@ OBJECTS: dict[str, Row | Elsewhere] = {
         "QuotaExceeded",
         mark="slow",
     ),
-    "Keys, lock requests and reservations that go with a lease at once": Elsewhere(
-        "store/integration/test_leases.py",
-        "silent_clients_lose_their_locks_a_few_at_a_time",
-        figures=(limits.HOLDINGS_PER_STEP_MAX,),
+    "Keys, lock requests and reservations that go with a lease at once": Ceiling(
+        limits.HOLDINGS_PER_STEP_MAX, cores.end_lease, mark="long"
     ),
     "Page of a scan or a watch": Ceiling(
         limits.KEYS_PER_PAGE_MAX, scan_one_page, figures=(limits.KEY_PAGE_BYTES,), mark="long"
@@ -684,15 +743,17 @@ OBJECTS: dict[str, Row | Elsewhere] = {
         set_small_quota,
         mark="long",
     ),
-    "Share of the budget for other writes of a connection that has reserved a job": Elsewhere(
-        _QUOTA,
-        "only_a_consumer_may_exceed_the_quota_and_only_a_little",
-        figures=(100 + limits.CONSUMER_EXTRA_PERCENT,),
+    "Share of the budget for other writes of a connection that has reserved a job": Capacity(
+        100 + limits.CONSUMER_EXTRA_PERCENT,
+        lambda scene, number: scene.items.set(number, bytes(16 * KIB)),
+        "QuotaExceeded",
+        range(513, 523),  # up to 102% of 512
+        cores.reserve_under_small_quota,
+        mark="long",
     ),
-    "Interruptions of a job in reserve or consume": Elsewhere(
-        _JOBS,
-        "dying_consumers_bury_only_a_job_that_they_were_running",
-        figures=(limits.JOB_INTERRUPTIONS_MAX,),
+    "Interruptions of a job in reserve or consume": Standalone(
+        limits.JOB_INTERRUPTIONS_MAX,
+        lambda _: test_job_queue.test_dying_consumers_bury_only_a_job_that_they_were_running(),
     ),
     "Pause between the attempts of a job": Ceiling(
         limits.JOB_BACKOFF_SECONDS_MAX,
@@ -700,20 +761,24 @@ OBJECTS: dict[str, Row | Elsewhere] = {
         far=7_200,
     ),
     "Stored error of a job": Ceiling(limits.JOB_ERROR_BYTES_MAX, store_error, far=HUGE),
-    "Watch history, per Dict": Elsewhere(
-        "store/integration/test_keys.py",
-        "waiting_watch_outlasts_the_history",
-        figures=(limits.WATCH_HISTORY_BYTES_MAX,),
+    "Watch history, per Dict": Script(
+        limits.WATCH_HISTORY_BYTES_MAX, cores.outrun_watch, mark="long"
     ),
-    "Watch histories, in all": Elsewhere(
-        "store/state/test_growth.py",
-        "idlest_history_is_reclaimed_and_none_is_charged",
-        figures=(limits.WATCH_HISTORIES_BYTES_MIN,),
+    "Watch histories, in all": (
+        Ceiling(
+            limits.WATCH_HISTORIES_BYTES_MIN,
+            partial(cores.fill_histories, quota=16 * MIB),
+            unit=MIB,
+        ),
+        Ceiling(
+            limits.QUOTA_BYTES // 8, cores.fill_histories, unit=MIB, is_shown=False, mark="slow"
+        ),
     ),
-    "Results that their callers have not acknowledged": Elsewhere(
-        "store/state/test_requests.py",
-        "unacknowledged_results_crowd_out_only_their_own",
-        figures=(limits.RESULT_BYTES_MAX, limits.SESSION_RESULT_BYTES_MAX),
+    "Results that their callers have not acknowledged": (
+        Ceiling(
+            limits.RESULT_BYTES_MAX, cores.leave_results_of_one_client, unit=512 * KIB, mark="long"
+        ),
+        Script(limits.SESSION_RESULT_BYTES_MAX, cores.leave_results_of_many_clients, mark="slow"),
     ),
     "Nesting depth of a value": Size(
         limits.PLAIN_DEPTH_MAX,
@@ -733,20 +798,25 @@ OBJECTS: dict[str, Row | Elsewhere] = {
         limits.COMMANDS_WAITING_MAX, queue_commands, far=300_000, mark="slow"
     ),
     "Commits for HTTP readiness probes, per member": Ceiling(50, count_probe_commits),
-    "HTTP connections, per port": Elsewhere(
-        "cli/test_metrics_served.py",
-        "idle_connections_do_not_delay_scrapes",
-        "clients_that_never_read_do_not_delay_scrapes",
-        figures=(HTTP_REQUESTS_MAX,),
+    "HTTP connections, per port": tuple(
+        Ceiling(
+            HTTP_REQUESTS_MAX, partial(sockets.open_http, path=path), has_sockets=True, mark="long"
+        )
+        for path in ("", "/slow")
     ),
     "Locks that fence one write": Size(FENCES_MAX, int, write_under_locks, "256", mark="long"),
     "Lock requests of one client": Capacity(
         limits.REMOTE_LOCK_BYTES_MAX, acquire, "no room", range(19_000, 23_000), mark="slow"
     ),
-    "Lock requests of all clients": Elsewhere(
-        _LOCKS,
-        "greedy_clients_leave_room_for_modest_ones",
-        figures=(limits.REMOTE_LOCK_BYTES_TOTAL_MAX,),
+    "Lock requests of all clients": tuple(
+        Capacity(
+            limits.REMOTE_LOCK_BYTES_TOTAL_MAX,
+            partial(cores.request_lock, per_client=per_client),
+            "no room",
+            range(fits, fits + 1),
+            mark="slow",
+        )
+        for per_client, fits in ((4, 64 * MIB // cores.TICKET), (2_048, 32 * MIB // cores.TICKET))
     ),
     "Lease of a connection": Size(int(limits.REMOTE_LEASE_SECONDS_MAX), int, hold_lease, "lease"),
     "Name of a lock or barrier": Size(

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import unisono
-from tests.limits.checks import Elsewhere, Row, Scene, run
+from tests.limits.checks import Row, Scene, run
 from tests.limits.table import BLOCK, TABLE
 from tests.support.allocations import allocating_less_than
 from unisono import blocking
@@ -16,7 +16,7 @@ from unisono.testing import Store
 
 TESTS = Path(__file__).parents[1]
 UNITS = {"": 1, " KiB": KIB, " MiB": MIB, " GiB": 1_024 * MIB}
-ROWS = {name: row for name, row in TABLE.items() if isinstance(row, Row)}
+ROWS = {name: rows if isinstance(rows, tuple) else (rows,) for name, rows in TABLE.items()}
 
 
 def read_manual() -> list[tuple[str, str]]:
@@ -33,15 +33,8 @@ def test_table_has_the_rows_and_figures_of_the_manual() -> None:
     for resource, limit in manual:
         found = re.findall(r"(\d[\d,.]*)( [KMG]iB)?", limit.replace("One hour", "3600 s"))
         shown = {float(number.replace(",", "")) * UNITS[unit] for number, unit in found}
-        row = TABLE[resource]
-        assert {*row.figures, *([row.value] if isinstance(row, Row) else ())} <= shown, resource
-
-
-def test_other_tests_exist() -> None:
-    for row in TABLE.values():
-        if isinstance(row, Elsewhere):
-            source = (TESTS / row.file).read_text()
-            assert [each for each in row.tests if f"def test_{each}(" not in source] == []
+        for row in ROWS[resource]:
+            assert {*row.figures, *([row.value] if row.is_shown else ())} <= shown, resource
 
 
 @pytest.mark.parametrize(
@@ -49,14 +42,15 @@ def test_other_tests_exist() -> None:
     [
         pytest.param(
             row,
-            id=re.sub(r"\W+", "_", name.lower()),
+            id=re.sub(r"\W+", "_", name.lower()) + (f"_{number}" if len(rows) > 1 else ""),
             marks=[getattr(pytest.mark, row.mark)] if row.mark else [],
         )
-        for name, row in ROWS.items()
+        for name, rows in ROWS.items()
+        for number, row in enumerate(rows, 1)
     ],
 )
 def test_limit(row: Row, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    run(row.check, tmp_path, monkeypatch)
+    row.run(tmp_path, monkeypatch)
 
 
 def test_oversized_call_fails_among_others(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
