@@ -20,6 +20,8 @@ def test_backup_that_hears_nobody_blames_nobody() -> None:
         store = await read(nodes[backup])
         assert [each.state for each in store.members if each.id != store.member] == ["unknown"] * 2
         assert not store.missing_voters
+        panel = summarize_store(store)
+        assert (panel.verdict, panel.codes) == ("degraded", ("unanswered",))
 
         await asyncio.sleep(20)
         panel = summarize_store(await read(nodes[backup]))

@@ -195,6 +195,7 @@ class Code(StrEnum):
         "voter_unreachable",
         "the voter {member} is absent, or this member is cut off from it",
     )
+    UNANSWERED = "unanswered", "no other member answers this one, which may be cut off"
     VOTER_LAGGING = "voter_lagging", "the voter {member} is lagging"
     TOO_FEW_VOTERS = "too_few_voters", "the cluster has only {voters} of {size} voters"
     DISK_STALLED = "disk_stalled", "a disk write on {member} has been pending for {seconds} s"

@@ -145,6 +145,8 @@ class Overview(StoreStatus):
                 yield report(Condition(code, member=each.name))
             elif self.is_available:  # otherwise, it may be this member that lags
                 yield report(Condition(Code.VOTER_LAGGING, member=each.name, lag=each.lag or 0))
+        if self.is_ready and any(each.state == "unknown" for each in self.members):
+            yield report(Condition(Code.UNANSWERED))
         if 0 < (voters := len(self.voters)) < self.size:
             yield report(Condition(Code.TOO_FEW_VOTERS, voters=voters, size=self.size))
         if (seconds := self.disk_latency.pending_seconds) >= STALL_SECONDS:
