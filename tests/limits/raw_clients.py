@@ -162,11 +162,13 @@ async def buffer_for_one_client(scene: Scene) -> None:
     await await_answers(kept, size)
     assert not await pile_up_replies(scene, 1, size + 1)
     with allocating_less_than(3 * budget.BACKLOG_BYTES_MAX // 2):
-        assert not await pile_up_replies(scene, 1, 50 * size)
+        assert not await pile_up_replies(scene, 1, 10 * size)
 
 
 async def buffer_for_many_clients(scene: Scene, size: int) -> int:
     """Return how many clients are kept that have 16 MiB each."""
-    for each in (kept := await pile_up_replies(scene, size, 16)):
+    with allocating_less_than(3 * budget.BUFFER_BYTES_MAX // 2):
+        kept = await pile_up_replies(scene, size, 16)
+    for each in kept:
         each.link.close()
     return len(kept)

@@ -91,6 +91,8 @@ BACKLOG_BYTES_MAX: Final = 64 * MIB
 """The size at which it is disconnected. Only requests that had already started can lead to that."""
 BUFFER_BYTES_MAX: Final = 256 * MIB
 """The memory for all clients that are not reading, or have not finished sending a frame."""
+BUFFER_CHECK_BYTES: Final = BUFFER_BYTES_MAX // 8
+"""The output after which that is checked early. Gigabytes could pile up between two timers."""
 DRAIN_SECONDS_MAX: Final = 2.0
 """How long a member that is stopping waits for its clients' requests."""
 

@@ -72,7 +72,7 @@ class Connection:
         """The client's first message. It has a scope only if the kernel confirms its `pid`."""
         self.client = client
         self._name = f"{client} (pid {client.pid})" if client.pid else str(client)
-        self.stream = Stream(stream, self._on_readable, self.serve)
+        self.stream = Stream(stream, self._on_readable, self.serve, host.on_backlog)
         self.writes = Writes(self)
         self.reads = Reads(self, self.writes)
         self._executor = host.member.driver.core.state.executor
@@ -409,10 +409,14 @@ class Connection:
 
 
 class Stream:
-    """A non-blocking socket and its buffers. Only the event loop calls the owner back."""
+    """A non-blocking socket and its buffers. Only the event loop reports that it is ready."""
 
     def __init__(
-        self, stream: Socket, on_readable: Callable[[], object], on_writable: Callable[[], object]
+        self,
+        stream: Socket,
+        on_readable: Callable[[], object],
+        on_writable: Callable[[], object],
+        on_backlog: Callable[[int], object],
     ) -> None:
         self.received, self.unsent = bytearray(), bytearray()
         """TLS repeats an interrupted write, so the start of `unsent` must not change meanwhile."""
@@ -424,6 +428,7 @@ class Stream:
         """Increases whenever the client sends something, or makes room for a blocked write."""
         self._socket = stream
         self._on_readable, self._on_writable = on_readable, on_writable
+        self._on_backlog = on_backlog
         stream.watch_readable(on_readable)
         forks.watch(self)
 
@@ -445,9 +450,14 @@ class Stream:
         self._socket.watch_readable(self._on_readable if is_reading else None)
 
     def queue(self, message: messages.FromMember) -> None:
-        """Add a message to the output, unless the connection is about to be closed."""
-        if len(self.unsent) <= budget.BACKLOG_BYTES_MAX and not self.is_broken:
+        """Add a message to the output, unless the connection is about to be closed.
+
+        If it takes memory that the member lacks, this or another connection is closed.
+        """
+        if (before := len(self.unsent)) <= budget.BACKLOG_BYTES_MAX and not self.is_broken:
             self.unsent += messages.encode_frame(message)
+            if len(self.unsent) > budget.WRITE_BYTES:
+                self._on_backlog(len(self.unsent) - before)
 
     def flush(self) -> None:
         """Send what the socket will take. If it is full, `on_writable` has to call this again."""

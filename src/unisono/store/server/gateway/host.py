@@ -34,6 +34,9 @@ class Host(Protocol[C_contra]):
     def expedite(self, connection: C_contra) -> None:
         """Arrange for `connection.serve` to be called."""
 
+    def on_backlog(self, size: int) -> None:
+        """Record that a long queue of output has grown. This may close any connection."""
+
     def on_closed(self, connection: C_contra) -> None:
         """Discard a connection."""
 

@@ -75,6 +75,7 @@ class Gateway:
             EMBEDDED_NAME, Demand(), is_privileged=True
         )
         self._urgent: dict[Connection, None] = {}
+        self._unchecked_bytes = 0
         self.is_stopping = False
         self._level = member.catalog.level
         self.status_frame, self.outage_frame = self._encode_status()
@@ -244,9 +245,7 @@ class Gateway:
             else:
                 with connection.guard():
                     connection.check_liveness(LIVENESS_INTERVAL_SECONDS)
-        for connection in find_memory_hogs(self._identities.values()):
-            self.counters["slow_clients"] += 1
-            connection.close("the member has run out of buffer space")
+        self._close_memory_hogs()
         for name, identity in [*self._identities.items()]:
             if identity.is_unused:
                 del self._identities[name]
@@ -272,6 +271,18 @@ class Gateway:
         if not self._urgent:
             self._loop.call_soon(self._serve_urgent)
         self._urgent[connection] = None
+
+    def on_backlog(self, size: int) -> None:
+        """Record that a long queue of output has grown. This may close any connection."""
+        self._unchecked_bytes += size
+        if self._unchecked_bytes >= budget.BUFFER_CHECK_BYTES:
+            self._close_memory_hogs()
+
+    def _close_memory_hogs(self) -> None:
+        self._unchecked_bytes = 0
+        for connection in find_memory_hogs(self._identities.values()):
+            self.counters["slow_clients"] += 1
+            connection.close("the member has run out of buffer space")
 
     def _serve_urgent(self) -> None:
         urgent, self._urgent = self._urgent, {}
