@@ -1,5 +1,6 @@
 """How to reach the limits of flow control, links and the catalog, which need no I/O."""
 
+from collections.abc import Callable
 from math import inf
 
 import pytest
@@ -214,15 +215,13 @@ def leave_results_of_many_clients(_scene: Scene) -> None:
     assert len(modest.row.outcomes) == 1
 
 
-def request_lock(scene: Scene, number: int, per_client: int) -> None:
+def request_lock(choose_client: Callable[[int], int], scene: Scene, number: int) -> None:
     """Add a request that takes `TICKET` bytes."""
     if not scene.kept:
         scene.kept.append(Table())
-    table, name = scene.kept[0], b"%08d" % number
-    if number % per_client == 0:
-        table.leases.open_session(name, 1.0, "client")
-        scene.kept.append(table.leases.sessions[name])
-    value = bytes(TICKET - TICKET_BYTES - len(name))
+    table, name, client = scene.kept[0], b"%08d" % number, b"client%d" % choose_client(number)
     table.leases.index += 1
-    table.execute(scene.kept[-1], name, "enter", (number, 1, False, value, True))
+    table.leases.open_session(client, 1.0, client.decode())
+    value = bytes(TICKET - TICKET_BYTES - len(name))
+    table.execute(table.leases.sessions[client], name, "enter", (number, 1, False, value, True))
     table.effects.clear()

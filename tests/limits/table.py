@@ -811,12 +811,15 @@ OBJECTS: dict[str, Row | tuple[Row, ...]] = {
     "Lock requests of all clients": tuple(
         Capacity(
             limits.REMOTE_LOCK_BYTES_TOTAL_MAX,
-            partial(cores.request_lock, per_client=per_client),
+            partial(cores.request_lock, choose_client),
             "no room",
             range(fits, fits + 1),
             mark="slow",
         )
-        for per_client, fits in ((4, 64 * MIB // cores.TICKET), (2_048, 32 * MIB // cores.TICKET))
+        for choose_client, fits in (
+            (lambda number: number // 4, 64 * MIB // cores.TICKET),
+            (lambda number: number % 8, 32 * MIB // cores.TICKET),
+        )
     ),
     "Lease of a connection": Size(int(limits.REMOTE_LEASE_SECONDS_MAX), int, hold_lease, "lease"),
     "Name of a lock or barrier": Size(
