@@ -24,9 +24,9 @@ class Members(Deployment):
         return self.hosts.query(n, self.other_release(n), "admin", "status", DATA_DIR)
 
     def _complete_status(self, n: int) -> Any:
-        """Return a member's status, or None unless it shows all voters as present."""
+        """Return a member's status, or None until it has started and shows all voters present."""
         status = self._status(n)
-        states = [(each["role"], each["state"]) for each in status["members"]]
+        states = [(each["role"], each["state"]) for each in status.get("members", ())]
         return status if states == [("voter", "present")] * len(NODES) else None
 
     def check_cluster(self) -> None:
