@@ -60,9 +60,25 @@ def test_node_with_bad_links_to_all_blames_no_peer(
 ) -> None:
     status = healthy(3) | {"members": members, "quorate": len(members) > 1}
     status["daemon"]["transport"]["health"] = [health(node, state, cause) for node in (2, 3)]
+    status["diagnosis"]["incidents"] = [incident("excluded", 2, "excluded from the ring", -9)]
+    assert not any("excluded" in line for line in describe(status))
     shown = lines(**status)
     assert shown["LINKS"].startswith(f"this node's links to host2 and host3 {text}; either end")
     assert state not in shown
+
+
+@in_one_test(("other_losses", "label"), [(0, "suspect"), (3, "LINKS")])
+def test_first_lossy_link_blames_its_peer_only_if_another_is_clean(
+    other_losses: int, label: str
+) -> None:
+    status = healthy(3)
+    transport = status["daemon"]["transport"]
+    transport["health"] = [health(2, "suspect", "lossy"), health(3)]
+    (link, *_), counts = transport["peers"][0]["links"], {2: 6, 3: other_losses}
+    transport["peers"] = [
+        {"node": node, "links": [link | {"recent_losses": count}]} for node, count in counts.items()
+    ]
+    assert lines(**status).keys() & {"suspect", "LINKS"} == {label}
 
 
 def test_one_of_two_nodes_that_has_kept_quorum_names_the_other() -> None:

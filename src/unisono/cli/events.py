@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from unisono._os.command import printable
-from unisono.cli.health import Names, format_duration
+from unisono.cli.health import Names, describe_isolation, format_duration
 from unisono.engine.incidents import Kind
 
 if TYPE_CHECKING:
@@ -84,6 +84,8 @@ def read_events(status: Status, remembered: Iterable[IncidentStatus] = ()) -> li
         for incident in (*current, *remembered)
         if incident["kind"] != Kind.NO_CONTACT or incident["end"] is None  # normal at start-up
     ]
+    if describe_isolation(status):  # its verdicts would blame the peers for what may be its fault
+        incidents = [each for each in incidents if not _is_excluding_peer(each, local)]
     events = [
         _merge(node, reports, names, local, is_ongoing=any(id(x) in ongoing for x in reports))
         for concurrent in _group_concurrent(incidents)
@@ -91,6 +93,11 @@ def read_events(status: Status, remembered: Iterable[IncidentStatus] = ()) -> li
         for node, reports in _group_by_node(part, local)
     ]
     return sorted(events, key=lambda event: event.time)[::-1]
+
+
+def _is_excluding_peer(incident: IncidentStatus, local: int) -> bool:
+    is_verdict = incident["kind"] == Kind.EXCLUDED and incident["end"] is None
+    return is_verdict and incident["reporter"] == local != incident["node"]
 
 
 def without_short_pauses(events: Iterable[Event]) -> list[Event]:

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     )
 
 NAMES_LISTED_MAX: Final = 3
+SIMILAR_LOSS_FACTOR: Final = 5
 CAUSES: Final = {
     "silent": "it does not answer",
     "one_way": "its packets get through in only one direction",
@@ -125,11 +126,22 @@ def describe_isolation(status: Status) -> str:
     faulty = {
         x["node"]: x["cause"] for x in running if is_unhealthy(x) and x["cause"] in _LINK_FAULTS
     }
+    faulty = dict.fromkeys(_find_similar_losses(status, faulty), "lossy") | faulty
     has_prevailed = status.get("quorate") and faulty.keys().isdisjoint(status.get("members", ()))
     if 2 * len(faulty) <= len(running) or has_prevailed:
         return ""
     faults = " or ".join(text for cause, text in _LINK_FAULTS.items() if cause in faulty.values())
     return f"this node's links to {Names(status).join(faulty)} {faults}; either end may be at fault"
+
+
+def _find_similar_losses(status: Status, faulty: Mapping[int, str]) -> list[int]:
+    """Return the peers that lose about as many pings as one that was first to be called lossy."""
+    losses = {
+        peer["node"]: min((link.get("recent_losses", 0) for link in peer["links"]), default=0)
+        for peer in status.get("daemon", {}).get("transport", {}).get("peers", ())
+    }
+    worst = max((losses.get(x, 0) for x, cause in faulty.items() if cause == "lossy"), default=0)
+    return [node for node, count in losses.items() if 0 < worst <= SIMILAR_LOSS_FACTOR * count]
 
 
 # -- links, keys and rejected packets --------------------------------------------------------------

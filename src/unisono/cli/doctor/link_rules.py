@@ -322,6 +322,9 @@ def _silent(node: int, episodes: list[Episode], evidence: Evidence) -> Finding:
                 f"No packets are arriving from {name}, which has not announced a shutdown. From "
                 "outside, a host that is down, frozen or cut off looks the same"
             )
+        exits = evidence.episodes(Kind.EXITED, node=node)
+        if any(abs(item.last - period.start) < LAG_SECONDS for item in exits):
+            text += ". Its port was found closed at the time, so its process may have ended"
         remedy = (
             "Run `unisono doctor` on that node. If its daemon is running, check its network, and "
             f"allow UDP (port {evidence.ports}) in both directions"
