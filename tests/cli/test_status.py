@@ -74,9 +74,10 @@ def test_first_lossy_link_blames_its_peer_only_if_another_is_clean(
     status = healthy(3)
     transport = status["daemon"]["transport"]
     transport["health"] = [health(2, "suspect", "lossy"), health(3)]
-    (link, *_), counts = transport["peers"][0]["links"], {2: 6, 3: other_losses}
+    link = {"link": 0, "up": True, "latency_us": 200, "mtu": 1500, "losses": 6}
     transport["peers"] = [
-        {"node": node, "links": [link | {"recent_losses": count}]} for node, count in counts.items()
+        {"node": node, "links": [link | {"recent_losses": count}]}
+        for node, count in ((2, 6), (3, other_losses))
     ]
     assert lines(**status).keys() & {"suspect", "LINKS"} == {label}
 

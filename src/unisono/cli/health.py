@@ -136,7 +136,7 @@ def describe_isolation(status: Status) -> str:
 
 def _find_similar_losses(status: Status, faulty: Mapping[int, str]) -> list[int]:
     """Return the peers that lose about as many pings as one that was first to be called lossy."""
-    losses = {
+    losses: dict[int, int] = {
         peer["node"]: min((link.get("recent_losses", 0) for link in peer["links"]), default=0)
         for peer in status.get("daemon", {}).get("transport", {}).get("peers", ())
     }
