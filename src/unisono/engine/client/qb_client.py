@@ -45,7 +45,7 @@ from unisono._os.linux.endpoint import (
     pass_credentials,
     receive_with_credentials,
 )
-from unisono._os.portable import SEND_FLAGS
+from unisono._os.portable import SEND_FLAGS, check_origin
 from unisono.engine.ipc.shm_ring import (
     ADD_MAX,
     Consumer,
@@ -448,7 +448,7 @@ class ShmClient(QbClient):
         except BlockingIOError:
             return False
         except (OSError, RingBroken) as reason:
-            raise self._disconnect(str(reason)) from reason
+            raise self._disconnect(str(check_origin(reason))) from reason
         return True
 
     def fetch(self) -> None:
@@ -468,7 +468,7 @@ class ShmClient(QbClient):
         except BlockingIOError:
             return
         except (OSError, RingBroken) as reason:
-            raise self._disconnect(str(reason)) from reason
+            raise self._disconnect(str(check_origin(reason))) from reason
 
     @property
     def has_more(self) -> bool:
@@ -664,7 +664,7 @@ class SocketClient(QbClient):
             self._check_alive()
             return False
         except OSError as reason:
-            raise self._disconnect(str(reason)) from reason
+            raise self._disconnect(str(check_origin(reason))) from reason
         return True
 
     @property
@@ -682,7 +682,7 @@ class SocketClient(QbClient):
             if not self.events:
                 self._check_alive()
         except OSError as reason:
-            raise self._disconnect(str(reason)) from reason
+            raise self._disconnect(str(check_origin(reason))) from reason
 
     def read_reply(self, timeout_seconds: float = 0.0) -> bytes | None:
         """Return the next reply datagram, or None on timeout."""
@@ -704,7 +704,7 @@ class SocketClient(QbClient):
         except BlockingIOError:
             return None
         except OSError as reason:
-            raise self._disconnect(str(reason)) from reason
+            raise self._disconnect(str(check_origin(reason))) from reason
 
     def _release(self) -> None:
         for sock in self._sockets:

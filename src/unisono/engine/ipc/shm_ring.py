@@ -23,6 +23,7 @@ from typing import Final, TypeAlias
 
 from unisono._base.errors import WireError
 from unisono._base.ids import Buffer
+from unisono._os.portable import check_origin
 from unisono.engine.wire.ipc.qb import (
     CHUNK_COMMITTED,
     CHUNK_HEADER,
@@ -93,6 +94,7 @@ class Ring:
         try:
             os.pwrite(self.header_fd, WORD.pack(value), offset)
         except OSError as error:
+            check_origin(error)
             raise RingBroken(f"cannot write to the ring header file: {error}") from error
 
     def close(self) -> None:
@@ -337,6 +339,7 @@ class Producer:
                     batch = buffers[start : start + IOVEC_COUNT_MAX]
                     written += os.pwritev(ring.data_fd, batch, offset + written)
         except OSError as error:
+            check_origin(error)
             raise RingBroken(f"cannot write to the ring data file: {error}") from error
         if written != length:
             raise RingBroken(f"short write to the ring data file: {written} of {length} bytes")
@@ -356,8 +359,8 @@ class Producer:
         """Publish the write index. A torn write is harmless, as readers rely on the semaphore."""
         try:
             os.pwrite(self._ring.header_fd, WORD.pack(self._write), WRITE_OFFSET)
-        except OSError:
-            return
+        except OSError as error:
+            check_origin(error)
 
     def _refresh(self) -> None:
         """Recompute the free space from the consumer's read index, which may only move forward."""

@@ -24,6 +24,7 @@ from unisono._base.errors import (
 from unisono._base.ids import Buffer
 from unisono._os import forks
 from unisono._os.linux.endpoint import Endpoint
+from unisono._os.portable import check_origin
 from unisono.engine.client import qb_client
 from unisono.engine.client.core import (
     CLIENT_INBOX_BYTES_MAX,
@@ -83,18 +84,21 @@ class IoLock:
 class Connection(ABC):
     """The locking, waiting and shutdown logic shared by the stream and libqb connections."""
 
-    __slots__ = ("__weakref__", "_close_lock", "_read_lock", "_write_lock")
+    __slots__ = ("__weakref__", "_close_lock", "_new_poll", "_read_lock", "_write_lock")
     core: Core
 
     def __init__(self) -> None:
-        self._read_lock = IoLock()
-        self._write_lock = IoLock()
-        self._close_lock = threading.RLock()
+        self._prepare_waits()
         forks.watch(self)
+
+    def _prepare_waits(self) -> None:
+        """Create all that callers wait on. This is repeated if gevent patches its kind later."""
+        self._read_lock, self._write_lock, self._close_lock = IoLock(), IoLock(), threading.RLock()
+        self._new_poll = select.poll
 
     def disown(self) -> None:
         """Release the descriptors in a forked child, in which no thread can own the old locks."""
-        self._read_lock, self._write_lock, self._close_lock = IoLock(), IoLock(), threading.RLock()
+        Connection._prepare_waits(self)
         self.core.disown()
         self._disown()
 
@@ -109,9 +113,14 @@ class Connection(ABC):
         return self._locked_until(deadline, self._write_lock, operation)
 
     def add(self, data: Buffer, safe: bool) -> AddResult:
-        """Queue one message under the write lock."""
-        forks.check()
-        return self._locked(self._write_lock, self.core.add, data, safe)
+        """Queue one message under the write lock. The caller always has to flush.
+
+        A signal handler may have ended the call that was to flush the earlier messages.
+        """
+        if not forks.IS_CHECKED[0]:
+            forks.check()
+        added = self._locked(self._write_lock, self.core.add, data, safe)
+        return AddResult.FIRST if added is AddResult.BUFFERED else added
 
     def add_many(self, payloads: Sequence[Buffer], start: int, safe: bool) -> int:
         """Queue messages from index `start` under the write lock, and return the next index."""
@@ -120,7 +129,7 @@ class Connection(ABC):
 
     def flush_soon(self) -> bool:
         """Send everything immediately, because there is no event loop to defer to. Return True."""
-        forks.check()
+        self._check_waits()
         self._locked(self._write_lock, self._send_all, None)
         self.core.check()
         return True
@@ -132,13 +141,13 @@ class Connection(ABC):
             ClusterTimeout: If `deadline` passes, or the application has stopped reading.
             ConnectionLost: If the connection has ended.
         """
-        forks.check()
+        self._check_waits()
         self._locked_until(deadline, self._write_lock, self._send_all, deadline)
         self.core.check()
 
     def wait_for_change(self, seen: int, deadline: float | None) -> None:
         """Read until the core's version differs from `seen`, or raise ClusterTimeout."""
-        forks.check()
+        self._check_waits()
         self._locked_until(deadline, self._read_lock, self._read_until_change, seen, deadline)
 
     def resume(self) -> None:  # noqa: B027  asyncio's connections have something to do here
@@ -150,7 +159,7 @@ class Connection(ABC):
         This reads whenever no other thread does, but holds the read lock only briefly, so that
         other threads can meet their deadlines.
         """
-        forks.check()
+        self._check_waits()
         settled = threading.Event()
         commit.on_settled = settled.set
         core, taken, start = self.core, -1, 0.0
@@ -176,6 +185,13 @@ class Connection(ABC):
         self._release_if_unused()
 
     # -- locking -----------------------------------------------------------------------------------
+
+    def _check_waits(self) -> None:
+        """Notice a fork or gevent's patching, before a call that may wait."""
+        if not forks.IS_CHECKED[0]:
+            forks.check()
+        if select.poll is not self._new_poll and self.core.state is not State.LOST:
+            self._prepare_waits()
 
     def _locked(self, io_lock: IoLock, operation: Callable[[*_Ts], _T], *arguments: *_Ts) -> _T:
         """Call `operation` under `io_lock`, then clean up if the connection has ended."""
@@ -245,7 +261,7 @@ class Connection(ABC):
         except ClusterTimeout:  # an OSError too, but the connection remains usable
             raise
         except (OSError, WireError, ConnectionLost) as reason:
-            self._end(str(reason))
+            self._end(str(check_origin(reason)))
 
     def _read_until_change(self, seen: int, deadline: float | None) -> None:
         core = self.core
@@ -271,7 +287,7 @@ class Connection(ABC):
         try:
             self._receive()
         except (OSError, ConnectionLost) as reason:
-            self._end(str(reason))
+            self._end(str(check_origin(reason)))
         except WireError as reason:
             self._end(f"the daemon violated the protocol: {reason}")
 
@@ -308,9 +324,12 @@ class StreamConnection(Connection, SocketDriver[StreamCore]):
     def __init__(self, stream: socket.socket) -> None:
         SocketDriver.__init__(self, stream, StreamCore())
         Connection.__init__(self)
+
+    def _prepare_waits(self) -> None:
+        super()._prepare_waits()
         self._read_poll = select.poll()
         """The reader's poll object. The descriptor stays open for as long as a thread reads."""
-        self._read_poll.register(stream, select.POLLIN)
+        self._read_poll.register(self._stream, select.POLLIN)
 
     _receive = SocketDriver._receive
     _hang_up = SocketDriver._hang_up
@@ -323,7 +342,8 @@ class StreamConnection(Connection, SocketDriver[StreamCore]):
             try:
                 if self._write():
                     return
-            except OSError:
+            except OSError as error:
+                check_origin(error)
                 self._read_lock.try_call(self._drain)
                 raise
             core.check_stalled(taken, now() - start)
@@ -393,7 +413,7 @@ class QbConnection(Connection):
         if self._is_awaiting_reply:
             try:
                 return self._read_reply(timeout)
-            except (UnisonoError, OSError):
+            except UnisonoError:
                 raise
             except BaseException:
                 # The reply may or may not have been consumed, so later replies could be mismatched.

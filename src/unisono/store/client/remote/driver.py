@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, TypeVarTuple
 from unisono._base.errors import UnisonoError, UsageError
 from unisono._base.limits import KIB
 from unisono._os import forks, native
-from unisono._os.portable import SEND_FLAGS
+from unisono._os.portable import SEND_FLAGS, check_origin
 from unisono.store.client.fences import is_duration
 from unisono.store.client.remote.channel import Channel, Roster, Transport
 from unisono.store.client.remote.core import ClientCore
@@ -165,7 +165,7 @@ class PolledTransport:
                 return False
             count = 0
         except OSError as error:
-            count, self._error = 0, _check_origin(error)
+            count, self._error = 0, check_origin(error)
         if count:
             self.channel.on_input(buffer[:count])
         else:
@@ -180,7 +180,7 @@ class PolledTransport:
             self._send = getattr(stop.value, "send", None) or partial(_send_piece, stop.value)
             self.channel.on_connected()
         except (OSError, UnisonoError) as error:
-            self.channel.on_failure(_check_origin(error))
+            self.channel.on_failure(check_origin(error))
         else:
             if self.wait.is_accepted:
                 self.channel.on_accepted()
@@ -198,7 +198,7 @@ class PolledTransport:
         except BlockingIOError:
             pass
         except OSError as error:  # read on, since the member's last frames may say why
-            self._error, self.wait = _check_origin(error), Wait(None, seconds=0)
+            self._error, self.wait = check_origin(error), Wait(None, seconds=0)
         if (output or self.is_blocked) and self.is_blocked != bool(output):
             self.is_blocked = not self.is_blocked
             self.wait = self.wait._replace(is_writing=self.is_blocked)
@@ -210,10 +210,3 @@ class PolledTransport:
 
 def _send_piece(stream: RawSocket | Socket, data: bytearray, flags: int) -> int:
     return stream.sendmsg((data,), (), flags)
-
-
-def _check_origin(error: Exception) -> Exception:
-    """Return an I/O error, but raise a bare TimeoutError, which comes from a signal handler."""
-    if type(error) is TimeoutError and error.errno is None:
-        raise error
-    return error
