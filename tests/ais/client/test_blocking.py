@@ -2,12 +2,15 @@
 
 import os
 import select
+import subprocess
+import sys
 import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from queue import SimpleQueue
+from unittest.mock import patch
 
 import pytest
 
@@ -15,6 +18,7 @@ from tests.ais.client.threaded import ThreadedCluster, in_thread
 from unisono import ais
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
 from unisono.ais import sa
+from unisono.ais.client.handle_table import HandleTable
 from unisono.ais.client.values import nanoseconds
 from unisono.ais.daemon.leases import Leases
 from unisono.ais.limits import AIS_SECTION_BYTES_MAX
@@ -116,7 +120,7 @@ def test_dispatch_reports_handles_opened_by_another_thread(
     dispatching = threading.Thread(target=sa.saMsgDispatch, args=(handle, DISPATCH_BLOCKING))
     dispatching.start()
     try:
-        while not service.connection._has_reader:  # until it blocks on the idle socket
+        while service.connection._reader is None:  # until it blocks on the idle socket
             time.sleep(0)
         service.schedule_callback("saMsgMessageReceivedCallback", 1)
         service.update_readiness()
@@ -164,6 +168,39 @@ def test_idle_holders_renew_their_leases_and_notice_a_hung_daemon(
     assert sa.saLckResourceUnlock(lock_id) == CsError.NOT_EXIST
     lock.release()
     sa.saLckFinalize(service)
+
+
+BUSY_GREENLET = """
+import gevent.monkey, sys
+gevent.monkey.patch_all()
+from unisono import ais
+with ais.blocking.connect(sys.argv[1]) as session, session.lock("master") as lock:
+    waiting = gevent.spawn(lock.lost)
+    gevent.sleep(0.01)  # it becomes the reader, and then never runs
+    while lock.is_held and session._link.connection.core.keeper.state.answered < 3:
+        pass
+    lock.check()
+    waiting.kill()
+"""
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("threaded")
+def test_busy_greenlet_keeps_its_lock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Leases, "seconds", 2)
+    command = [sys.executable, "-c", BUSY_GREENLET, str(tmp_path / "alice")]
+    subprocess.run(command, check=True, timeout=50)
+
+
+def test_handle_is_not_leaked_if_an_exception_interrupts_its_arrival(
+    alice: ais.blocking.Session,
+) -> None:
+    interrupted = patch.object(HandleTable, "on_response", side_effect=KeyboardInterrupt)
+    with interrupted, pytest.raises(KeyboardInterrupt):
+        alice.queue("inbox").open()
+    with alice.queue("inbox") as queue:  # a queue can be open only once
+        alice.send("inbox", b"hello")
+        assert queue.get(30).data == b"hello"
 
 
 def test_refused_thread_cannot_release(alice: ais.blocking.Session) -> None:

@@ -354,7 +354,7 @@ def ais_session(directory: str) -> None:
             with session.lock("x") as lock:
                 session.send("q", b"for the parent")
                 for each in (act, lambda: None):
-                    with held_by_a_thread(session._link.connection._condition):
+                    with held_by_a_thread(session._link.connection._mutex):
                         in_child(each)
                 lock.check()
             assert checkpoint.get("by") == b"child"

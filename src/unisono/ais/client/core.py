@@ -69,6 +69,7 @@ from unisono.engine.client.receive_buffer import ReceiveBuffer
 BLOCKING_REQUESTS: Final = frozenset((Lock, Get, Send))
 """Request types that may block in the daemon, and that can be cancelled there."""
 _RELEASE_REQUESTS: Final = (Close, Unlock, Unsubscribe)
+_REPEATABLE_NOTICES: Final = (MessageArrived, QuorumChanged, Renewed)
 _UNCONFIRMED_MAX: Final = AIS_REQUESTS_PER_CONNECTION_MAX // 2
 _FATAL_ERRORS: Final = (
     CsError.ACCESS, CsError.SECURITY, CsError.VERSION, CsError.NO_RESOURCES, CsError.MESSAGE_ERROR,
@@ -222,8 +223,11 @@ class Core:
         if self.keeper.has_expired:
             raise lost_lock_error(_EXPIRED)
 
-    def send_request(self, request: Any) -> int:
-        """Queue a request and return its number. Raises Refusal if it is too large."""
+    def send_request(self, request: Any, numbers: list[int] | None = None) -> int:
+        """Queue a request and return its number. Raises Refusal if it is too large.
+
+        The number is also added to `numbers`, where a signal handler's exception cannot lose it.
+        """
         self.check()
         number = self._last_number + 1
         translated = self.handles.to_daemon(request)
@@ -235,11 +239,14 @@ class Core:
             raise decode_response(refusal or Response(CsError.TOO_BIG, text.encode()))
         if type(request) is Lock:
             self.keeper.on_request(number)
+        # No call separates these, or a signal handler could cause two requests with one number.
         self._output += frame
-        if isinstance(request, Close):
-            self.handles.discard(request[0])
         self._last_number = number
         self._pending[number] = request
+        if numbers is not None:
+            numbers += (number,)
+        if isinstance(request, Close):
+            self.handles.discard(request[0])
         return number
 
     def has_response(self, number: int) -> bool:
@@ -432,7 +439,6 @@ class Core:
             if self.received_counts:
                 self._input.add(self.received_counts)
             for frame in self._input.frames[self._handled :]:
-                self._handled += 1
                 self._on_frame(decode_frame(frame))
         except WireError as error:
             text = f"The AIS daemon violated the protocol: {error}"
@@ -464,20 +470,34 @@ class Core:
         self.handles.disown(reason)
 
     def _on_frame(self, frame: Frame) -> None:
+        """Handle a frame. If a signal handler interrupts this, `received` repeats it.
+
+        Where that could lose or duplicate a lock, a handle or an event, the connection ends.
+        """
         if self.lost is not None:
             return
-        value = decode_body(frame)
-        match frame.kind:
-            case FrameKind.WELCOME:
-                self._on_welcome(value)
-            case FrameKind.RESULT:
-                self._on_response(frame.sequence, value)
-            case FrameKind.NOTICE:
-                self._on_notification(value)
-            case FrameKind.GOODBYE:
-                self.fail(goodbye_error(value))
-            case _:
-                raise WireError(f"unexpected frame kind {frame.kind} from the daemon")
+        value, request = decode_body(frame), self._pending.get(frame.sequence)
+        repeatable = () if self._withheld else _REPEATABLE_NOTICES  # a renewal releases grants
+        try:
+            match frame.kind:
+                case FrameKind.RESULT:
+                    self._on_response(frame.sequence, value)
+                case FrameKind.NOTICE:
+                    self._on_notification(value)
+                case FrameKind.WELCOME:
+                    self._on_welcome(value)
+                case FrameKind.GOODBYE:
+                    self.fail(goodbye_error(value))
+                case _:
+                    raise WireError(f"unexpected frame kind {frame.kind} from the daemon")
+            self._handled += 1
+        except WireError:
+            raise
+        except BaseException:
+            is_unique_notice = frame.kind == FrameKind.NOTICE and type(value) not in repeatable
+            if is_unique_notice or type(request) in STATEFUL_REQUESTS:
+                self.fail(ConnectionLost("An exception has interrupted the AIS client"))
+            raise
 
     def _on_welcome(self, welcome: Welcome) -> None:
         if not CLIENT_LEVELS.supports(welcome.version):
@@ -494,16 +514,17 @@ class Core:
             if self.keeper.state.end_reason:  # the request is repeated on the next connection
                 self._undo(None, self.handles.on_response(self._pending[number], result))
             return
-        request = self._pending.pop(number)
+        request = self._pending[number]
         if type(request) in STATEFUL_REQUESTS:
             if not isinstance(result, Refusal):
                 result = self.handles.on_response(request, result)
                 if type(request) is Unlock:
                     self.keeper.release(request.lock)
             self.keeper.settle(number, result.lock if is_grant else 0)
-        if response.code != CsError.TRY_AGAIN:
+        if self._deferred and response.code != CsError.TRY_AGAIN:
             self._send_deferred()
         if number in self._abandoned:
+            del self._pending[number]
             self._abandoned.discard(number)
             if response.code == CsError.TRY_AGAIN and isinstance(request, _RELEASE_REQUESTS):
                 self.defer_release(request)
@@ -518,6 +539,7 @@ class Core:
                     if inbox is not None and inbox.readers > 1:  # wake the next reader as well
                         inbox.put(MessageArrived(request.handle))
         self._responses[number] = request, result
+        del self._pending[number]
         self.completed.append(number)
 
     def _undo(self, request: Any, result: Any) -> None:

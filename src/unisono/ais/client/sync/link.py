@@ -101,17 +101,18 @@ class Link:
         """
         core = connection.core
         with nullcontext() if type(request) in BLOCKING_REQUESTS else connection.request_slots:
+            numbers: list[int] = []
             try:
-                number = connection.run_locked(lambda: core.send_request(request))
-            except ConnectionLost:
-                return 0, None
-            try:
+                number = connection.run_locked(lambda: core.send_request(request, numbers))
                 connection.flush(deadline)
                 connection.wait_for_response(number, deadline)
-            except BaseException:
-                connection.run_locked(lambda: core.abandon(number))
+                return number, connection.run_locked(lambda: core.pop_response(number))
+            except BaseException as error:
+                if numbers:
+                    connection.run_locked(lambda: core.abandon(numbers[0]))
+                elif isinstance(error, ConnectionLost):
+                    return 0, None
                 raise
-            return number, connection.run_locked(lambda: core.pop_response(number))
 
     def request_on(self, connection: Connection, request: Any, deadline: float | None) -> Any:
         """Send a request on `connection` and return its result, without reconnecting."""
