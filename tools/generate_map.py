@@ -184,6 +184,25 @@ This is `await items.set("key", "value")`, from a client of a backup.
 
 `python -m tests.store.write_path --functions` lists everything that runs.
 
+## One wait in a client
+
+Each client has a sans-I/O core, and a driver for asyncio and for blocking calls. The drivers differ
+in what a connection means. The store's session outlives its connections, so its driver may discard
+them. A group's membership and an AIS session's locks end with theirs, so those drivers resume.
+
+* **The store** lets one blocking caller poll for all, chosen in {store/client/sync/driver.py
+  Driver._plan_wait}. After a signal handler's exception, {store/client/remote/core.py
+  ClientCore.repair} dials again, and the calls are resent.
+* **AIS** chooses its reader in {ais/client/sync/backend.py Connection._begin_wait}. After an
+  exception, {ais/client/core.py Core.received} continues with the same frame.
+* **A group** is read by the holder of its read lock, in {engine/client/sync/backend.py
+  Connection.wait_for_change}. {engine/client/stream.py StreamCore.received} and
+  {engine/client/qb_client.py ShmClient.fetch} continue where they were interrupted.
+
+On an event loop, the store has {store/client/aio/driver.py Driver}, and AIS shares
+{_os/socket_driver.py SocketDriver} with the stream protocol. `tests/system/clients` holds all of
+them to one contract for threads, forks, signals, gevent and cancellation.
+
 ## One host failure
 
 The host of the primary loses power. One of its member's clients is on another host and has a write
