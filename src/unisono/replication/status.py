@@ -187,8 +187,8 @@ class StoreStatus:
     left_out: tuple[StoreCondition, ...] = ()
     """The `mismatches` with their codes."""
     age_seconds: float | None = field(default=None, compare=False)
-    """How old the member's knowledge of the cluster is at least: 0 while it is in sync, and None
-    if that is unknown, as before it first is."""
+    """The least age of the member's knowledge of the cluster. It is 0 while the member is in sync,
+    and None if it is unknown, as before the first synchronisation."""
 
     def __post_init__(self) -> None:
         """Add the codes that release 0.6.0 does not send, and drop states that nobody can know."""

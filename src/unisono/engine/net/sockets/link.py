@@ -57,8 +57,9 @@ from unisono.engine.net.sockets.datagrams import (
 from unisono.engine.net.sockets.interface import OnLog, TransportCounters
 
 PORT_PROBE_SECONDS: Final = 0.05
-PORT_CHECK_PROBES: Final = 50
-"""Probes per check. Linux sends us one ICMP error per second, which any packet may use up."""
+PORT_CHECK_PROBES: Final = 160
+"""Probes per check. Linux sends us one ICMP error per second, which any packet may use up, so they
+must outlast the joins of a ring that is forming without the peer."""
 Read: TypeAlias = tuple[Sequence[bytes], str, NodeId | None]
 """The packets of one read, their source as `address:port`, and the sending node if known."""
 OnReads: TypeAlias = Callable[[list[Read], int], None]
