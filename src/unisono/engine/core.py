@@ -226,7 +226,7 @@ class NodeCore:
         self._has_more_work = False
         self._has_lease: bool | None = True
         self._is_calm = False
-        """Whether the lease was held when last checked, and no client or message is waiting."""
+        """Whether no client or message is waiting, and no change of the lease is being handled."""
         self._poll_at: Nanos | None = None
         """When to poll the clients' output queues next."""
         self._polled_at = -SLOW_CLIENT_POLL_NS
@@ -287,7 +287,8 @@ class NodeCore:
         On success the message is ordered, and the next `drain` returns its local deliveries and
         then its multicast. Otherwise return False; the caller must then use `submit`.
         """
-        if not self._is_calm or self._has_service_work or self._has_ring_work or self._effects:
+        is_busy = self._has_service_work or self._has_ring_work or self._effects
+        if is_busy or not (self._is_calm and self._has_lease):
             return False
         effects = self._services.relay(client, message, self._ring.try_send, now)
         if effects is None:
@@ -343,7 +344,7 @@ class NodeCore:
         """Exchange events between the ring and the services, then return the pending effects."""
         if self._has_service_work:
             self._drain_services(now, is_last=True)
-        if self._has_ring_work and self._is_calm:
+        if self._has_ring_work and self._is_calm and self._has_lease:
             # Unless the services answer the ring, the lease and the back-pressure stay as they are.
             effects = self._ring.try_drain_all(now)
             self._has_ring_work = effects is None
@@ -581,7 +582,7 @@ class NodeCore:
         if self.paused or self._is_query_mode:
             self._update_query_mode(level)
         is_behind = self.paused or self._refused_in_sync or self.fair_queue.bytes_waiting
-        self._is_calm = bool(self._has_lease) and not (is_behind or self._has_more_work)
+        self._is_calm = not (is_behind or self._has_more_work)
 
     def _update_query_mode(self, level: float) -> None:
         """Keep answering queries during sync, unless messages are backed up."""
