@@ -164,6 +164,12 @@ class FencingCluster:
         arguments = ("fence_xvm", "-k", key, "-t", str(seconds), "-o", action, "-n", name)
         return self.lab.run(self.agent, *arguments, timeout=2 * SECONDS_MAX).returncode
 
+    def ask_beside(self, action: str, name: str) -> int:
+        """Send a request with our agent, which leaves fence_xvm's only callback port free."""
+        arguments = (AGENT, "-k", "/run/key", "-t", "40", "-o", action, "-n", name)
+        ports = "--callback_port", "50000-50099"
+        return self.lab.run(self.agent, *arguments, *ports, timeout=2 * SECONDS_MAX).returncode
+
     def expect_no_response(self, action: str, name: str, reason: str) -> None:
         """Repeat a request, which must not be answered, until a host logs the expected reason."""
         for _ in range(TRIES_MAX):

@@ -74,7 +74,7 @@ def test_host_failure_during_request_delays_response_until_fencing(make_lab: Mak
         cluster.start_machine("web2", 3)
         assert cluster.ask("off", "web2") == 0
         cluster.machines["web1", 3].send_signal(signal.SIGSTOP)  # so that it ignores quit
-        asked = agent.submit(cluster.ask, "off", "web1")
+        asked = agent.submit(cluster.ask_beside, "off", "web1")
         time.sleep(1)
         assert not asked.done()
         cluster.kill(3)
