@@ -7,15 +7,17 @@ nsenter(1), setpriv(1) and nft(8).
 
 import ctypes
 import os
+import re
 import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from ipaddress import IPv6Address
 from pathlib import Path
 from typing import Any, Final
 
-from tests.rigs.processes.programs import Process, spawn
+from tests.rigs.processes.programs import Process, spawn, wait_until
 
 SECONDS_MAX: Final = 60.0
 """Default timeout for events that take a few seconds on an idle machine."""
@@ -176,8 +178,19 @@ class Namespace(_Enterable):
         return self._processes[-1]
 
     def ip(self, commands: str) -> None:
-        """Run ip(8) commands, one per line."""
+        """Run ip(8) commands, one per line, and wait until addresses with `nodad` are usable."""
         self.configure("ip -batch -", commands)
+        # The kernel adds an IPv6 address's local route from a work queue, after ip(8) has exited.
+        # Until then the address can be bound, but datagrams to it are lost.
+        added = re.findall(r"(\S+)/\d+ dev (\S+) nodad", commands)
+        wanted = {(IPv6Address(address).packed.hex(), device) for address, device in added}
+        if wanted:
+            wait_until(lambda: wanted <= self._list_host_routes())
+
+    def _list_host_routes(self) -> set[tuple[str, str]]:
+        """Return the address, in hexadecimal, and the device of each route to one IPv6 address."""
+        rows = map(str.split, Path(f"/proc/{self.pid}/net/ipv6_route").read_text().splitlines())
+        return {(row[0], row[-1]) for row in rows if int(row[1], 16) == 128}
 
     def filter(self, ruleset: str = "") -> None:
         """Replace the nft(8) ruleset atomically."""
