@@ -21,7 +21,7 @@ class Keeper(LeaseKeeper):
     """
 
     def __init__(
-        self, roster: Roster, data: Channel, ids: "count[int]", step: Callable[..., Any]
+        self, roster: Roster, data: Channel, ids: "count[int]", step: Callable[..., object]
     ) -> None:
         super().__init__(roster.host.clock, step)
         self.channel = Channel(roster, self, renews=True)

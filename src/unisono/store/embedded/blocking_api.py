@@ -206,7 +206,7 @@ class _ThreadRoute(Route):
     def _create_dial(self) -> Dialer:
         return _PairDialer(lambda stream: self._get_loop().run(self._inner.accept, stream))
 
-    def call_member(self, work: Callable[[Member], Any]) -> Any:
+    def call_member(self, work: Callable[[Member], Awaitable[T]]) -> T:
         return self._get_loop().run(self._inner.call_member, work)
 
     @contextmanager

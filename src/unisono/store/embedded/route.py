@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, closing
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from unisono._base.errors import (
     ClusterError,
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from unisono.store.server.gateway.server import Gateway
     from unisono.store.server.member import Member
 
+T = TypeVar("T")
 NO_DATA_DIR: Final = (
     "objects and locks need `data_dir`: pass embedded() a directory in which to store them"
 )
@@ -105,7 +106,7 @@ class EmbeddedRoute(Route):
         """Import the metrics in a thread, because the ring must not wait."""
         await preload(*METRICS_MODULES)
 
-    async def call_member(self, work: Callable[[Member], Any]) -> Any:
+    async def call_member(self, work: Callable[[Member], Awaitable[T]]) -> T:
         """Await `work` with the member."""
         return await work(self._running)
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
 from unisono.store.client.aio.driver import LoopDialer
@@ -16,6 +16,8 @@ if TYPE_CHECKING:
     from unisono.store.client.url import Destination
     from unisono.store.server.clients import ServeOptions
     from unisono.store.server.member import Member
+
+T = TypeVar("T")
 
 
 class Route:
@@ -86,7 +88,7 @@ class Route:
     async def prepare_metrics(self) -> None:
         """Do what must precede the import of the metrics."""
 
-    async def call_member(self, work: Callable[[Member], Any]) -> Any:
+    async def call_member(self, work: Callable[[Member], Awaitable[T]]) -> T:
         """Await `work` on the event loop of the member in this process."""
         raise UsageError(self.destination.explain_missing_member())
 

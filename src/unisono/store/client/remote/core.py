@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from itertools import chain, count
 from math import inf
-from typing import Any, Final
+from typing import Final
 
 from unisono._base.errors import Unavailable, UsageError
 from unisono.store.client.keeper import Keeper
@@ -64,7 +64,12 @@ class ClientCore:
     """Orders the calls of one process, and enforces their deadlines."""
 
     def __init__(
-        self, owner: object, roster: Roster, step: Callable[..., Any], lease: float, timeout: float
+        self,
+        owner: object,
+        roster: Roster,
+        step: Callable[..., object],
+        lease: float,
+        timeout: float,
     ) -> None:
         self.roster, self.now = roster, roster.host.clock
         self._ids = count(1)

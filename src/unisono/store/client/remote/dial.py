@@ -17,7 +17,7 @@ from functools import partial
 from math import inf
 from pathlib import Path
 from struct import Struct
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Final, Generic, NamedTuple, TypeAlias, TypeVar
 from weakref import WeakValueDictionary
 
 from unisono._base.errors import ConfigError, PermissionDenied, UsageError
@@ -35,6 +35,8 @@ T = TypeVar("T")
 Credentials: TypeAlias = "str | os.PathLike[str] | ssl.SSLContext"
 _Loaded: TypeAlias = "tuple[int, ssl.SSLContext, float]"
 """The version, the contents and the expiry of a credentials file."""
+_Candidate: TypeAlias = tuple[int, tuple[object, ...]]
+"""An address family, and a socket address."""
 Dial: TypeAlias = Callable[[str], Awaitable["Socket"]]
 """Connects to an address. Raises OSError, or another error if trying again will not help."""
 
@@ -65,15 +67,15 @@ class Wait(NamedTuple):
 Steps: TypeAlias = Generator[Wait, None, T]
 
 
-class BackgroundCall:
+class BackgroundCall(Generic[T]):
     """A blocking call in a thread of its own, since the application's pool may be full."""
 
-    def __init__(self, work: Callable[[], Any], *, is_bare: bool = False) -> None:
+    def __init__(self, work: Callable[[], T], *, is_bare: bool = False) -> None:
         """Start the call. With `is_bare`, it has no `Thread` object, and so must not log.
 
         On a busy host, `Thread.start` blocks the event loop until the thread is scheduled.
         """
-        self._outcome: tuple[Any, Exception | None] | None = None
+        self._outcome: tuple[T] | Exception | None = None
         self._process = forks.current()
         if is_bare:
             native.original("_thread", "start_new_thread")(self._run, (work,))
@@ -85,21 +87,21 @@ class BackgroundCall:
         """Whether the call has yet to return in this process."""
         return self._outcome is None and not self._process.is_ancestor()
 
-    def _run(self, work: Callable[[], Any]) -> None:
+    def _run(self, work: Callable[[], T]) -> None:
         try:
-            self._outcome = work(), None
+            self._outcome = (work(),)
         except Exception as error:  # noqa: BLE001  # re-raised by `wait`
-            self._outcome = None, error
+            self._outcome = error
 
-    def wait(self, seconds: float = inf) -> Steps[Any]:
+    def wait(self, seconds: float = inf) -> Steps[T]:
         """Return the result of the call, or raise its exception or TimeoutError."""
         began_at = time.monotonic()
         while self._outcome is None:
             if (waited := time.monotonic() - began_at) >= seconds:
                 raise TimeoutError
             yield Wait(None, seconds=min(POLL_SECONDS_MIN + waited / 4, POLL_SECONDS_MAX))
-        if (error := self._outcome[1]) is not None:
-            raise error
+        if isinstance(self._outcome, Exception):
+            raise self._outcome
         return self._outcome[0]
 
 
@@ -112,9 +114,9 @@ class _CredentialsFile:
         """The number of changes that have been noticed."""
         self.poll_due = -inf
         self._stamp: object = None
-        self._job: BackgroundCall | None = None
+        self._job: BackgroundCall[None] | None = None
 
-    def check_in_background(self) -> BackgroundCall:
+    def check_in_background(self) -> BackgroundCall[None]:
         if self._job is None or not self._job.is_running:
             self._job = BackgroundCall(self.check, is_bare=True)
         return self._job
@@ -150,6 +152,7 @@ class Dialer:
 
     def __init__(self, credentials: Credentials | None, member_uid: int | None) -> None:
         self._file: _CredentialsFile | None = None
+        self._context: ssl.SSLContext | None = None
         self._accepted: _Loaded | None = None
         """The file with which a handshake last succeeded."""
         self.warn: Callable[[str], object] = lambda _text: None
@@ -161,10 +164,10 @@ class Dialer:
             from unisono.store.wire.tls import check_context
 
             check_context(credentials)
-        self._credentials = credentials
+            self._context = credentials
         self._member_uid = member_uid
-        self._resolved: dict[str, Sequence[Any]] = {}
-        self._jobs: dict[str, BackgroundCall] = {}
+        self._resolved: dict[str, Sequence[_Candidate]] = {}
+        self._jobs: dict[str, BackgroundCall[None]] = {}
         self._names: dict[str, TcpAddress] = {}
         self._offset = int.from_bytes(os.urandom(2))
 
@@ -173,7 +176,7 @@ class Dialer:
         if isinstance(target := parse_address(address), str):
             if not hasattr(socket, "AF_UNIX"):
                 raise UsageError(f"cannot use {address}: this platform has no Unix sockets")
-        elif self._credentials is None and dialer.get() is None:
+        elif not (self._file or self._context) and dialer.get() is None:
             raise UsageError(
                 f"connecting to {address} requires credentials: create a file with `unisono "
                 "auth credentials NAME`, and set UNISONO_CREDENTIALS to its path"
@@ -224,7 +227,8 @@ class Dialer:
             return self._connect_unix(target, _create_socket(socket.AF_UNIX, opened))
         connect = partial(self._connect_tls, address, target, turn, opened, renews=renews)
         if (file := self._file) is None:
-            return (yield from connect(self._credentials))
+            assert self._context is not None  # an address with a port has credentials
+            return (yield from connect(self._context))
         try:
             loaded = yield from self._load(file)
             stream = yield from connect(loaded[1])
@@ -261,14 +265,14 @@ class Dialer:
         target: TcpAddress,
         turn: int,
         opened: list[socket.socket],
-        context: Any,
+        context: ssl.SSLContext,
         *,
         renews: bool,
     ) -> Steps[RawSocket]:
         from unisono.store.wire import tls
 
         candidates = yield from self._resolve(address, target)
-        family, *_, peer = self._choose(candidates, turn)
+        family, peer = self._choose(candidates, turn)
         stream = _create_socket(family, opened)
         yield from _connect_tcp(stream, peer)
         secured = tls.TlsStream(stream, context, target.host, renews=renews)
@@ -276,13 +280,13 @@ class Dialer:
             yield Wait(stream, is_writing)
         return secured
 
-    def _share_job(self, address: str, work: Callable[[], Any]) -> BackgroundCall:
+    def _share_job(self, address: str, work: Callable[[], None]) -> BackgroundCall[None]:
         """Start a job, unless one is still running for this address."""
         if address not in self._jobs or not self._jobs[address].is_running:
             self._jobs[address] = BackgroundCall(work, is_bare=True)
         return self._jobs[address]
 
-    def _resolve(self, address: str, target: TcpAddress) -> Steps[Sequence[Any]]:
+    def _resolve(self, address: str, target: TcpAddress) -> Steps[Sequence[_Candidate]]:
         # The name server may be down by the time that the other members are needed.
         for other in self._names.keys() - {address, *self._resolved}:
             with suppress(RuntimeError):  # no thread can start
@@ -304,7 +308,7 @@ class Dialer:
             raise ConfigError(f"invalid host name {target.host!r}") from error
         if not found:
             raise OSError(f"{target.host} has no address")
-        self._resolved[address] = sorted({*found})
+        self._resolved[address] = sorted({(family, peer) for family, *_, peer in found})
 
     def _connect_unix(self, path: str, stream: socket.socket) -> RawSocket:
         try:
@@ -356,7 +360,7 @@ def _create_socket(family: int, opened: list[socket.socket]) -> socket.socket:
     return opened[-1]
 
 
-def _connect_tcp(stream: socket.socket, peer: Any) -> Steps[None]:
+def _connect_tcp(stream: socket.socket, peer: tuple[object, ...]) -> Steps[None]:
     stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     with suppress(BlockingIOError):
         stream.connect(peer)

@@ -151,7 +151,7 @@ class PolledTransport:
         self.opened = opened
         self._steps = steps
         self.stream: RawSocket | Socket | None = None
-        self._send: Callable[[Any, int], int]
+        self._send: Callable[[bytes | bytearray | memoryview, int], int]
         self._error: Exception | None = None
 
     def receive(self, buffer: memoryview) -> bool:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, ExitStack
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
 from unisono.store.client.remote.dial import Dialer
@@ -15,6 +15,8 @@ if TYPE_CHECKING:
     from unisono.store.client.url import Destination
     from unisono.store.server.clients import ServeOptions
     from unisono.store.server.member import Member
+
+T = TypeVar("T")
 
 
 class Route:
@@ -79,7 +81,7 @@ class Route:
                 stack.callback(self.node.close)
             self.session.close()
 
-    def call_member(self, work: Callable[[Member], Any]) -> Any:
+    def call_member(self, work: Callable[[Member], Awaitable[T]]) -> T:
         """Await `work` on the event loop of the member in this process."""
         raise UsageError(self.destination.explain_missing_member())
 

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import mkdtemp
-from typing import Any, Final
+from typing import Final
 
 from unisono._base.errors import ConfigError, UnisonoError, UsageError
 from unisono._os.linux.listen_socket import check_socket_path
@@ -70,7 +70,7 @@ def check_address(address: str, data_dir: Path, *, may_await_dns: bool) -> None:
         if data_dir.exists() or Path(target).absolute().parent != data_dir:
             check_socket_path(target)
         return
-    bound: tuple[Any, ...] = ()
+    bound: tuple[object, ...] = ()
     try:
         for family, *_, bound in socket.getaddrinfo(*target, type=socket.SOCK_STREAM):
             with socket.socket(family) as trial:  # it does not listen, so no client gets through

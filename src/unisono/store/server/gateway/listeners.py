@@ -29,7 +29,7 @@ from contextvars import ContextVar
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from time import monotonic
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from unisono._base.errors import ConfigError, UsageError
 from unisono._base.holds import CLOCK_RATE_RATIO_MAX
@@ -366,7 +366,7 @@ class Handshakes:
         self.begun: Lobby[_Handshake] = Lobby(budget.BEGUN_HANDSHAKES_MAX)
         self.irregular: Lobby[_Handshake] = Lobby(budget.IRREGULAR_HANDSHAKES_MAX)
 
-    def accept(self, stream: socket.socket, address: Any) -> None:
+    def accept(self, stream: socket.socket, address: tuple[str, int]) -> None:
         """Start a handshake."""
         _Handshake(self, stream, address[0]).enter(self.connected)
 
