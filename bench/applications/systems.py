@@ -9,7 +9,7 @@ import statistics
 import subprocess
 import sys
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from itertools import cycle
@@ -252,7 +252,7 @@ class Launcher:
             command += ["--save", "", "--appendonly", "yes", "--appendfsync", "always"] * durable
             command += ["--replicaof", "127.0.0.1", ports[0]] * (port != ports[0])
             servers.append(self._start(command))
-            wait_until(partial(_is_listening, port), SECONDS_MAX, process=servers[-1])
+            wait_until(partial(is_listening, port), SECONDS_MAX, process=servers[-1])
         return Servers(servers, ports[:1], client_libraries(programs))
 
     def postgres_servers(self, programs: Path, *, tls: bool = False) -> Servers:
@@ -310,12 +310,12 @@ def find_versions(programs: Path) -> list[str]:
     ]
 
 
-def client_libraries(programs: Path) -> Path:
+def client_libraries(programs: Path, requirements: Sequence[str] = CLIENT_LIBRARIES) -> Path:
     """Return the directory with the other products' clients, which are downloaded on first use."""
-    directory = programs / "-".join(CLIENT_LIBRARIES)
+    directory = programs / "-".join(requirements)
     if not directory.exists():
         install = [sys.executable, "-m", "pip", "install", "-q", "--target", str(directory)]
-        subprocess.run([*install, *CLIENT_LIBRARIES], check=True)
+        subprocess.run([*install, *requirements], check=True)
     return directory
 
 
@@ -332,7 +332,7 @@ def _free_addresses() -> list[str]:
     return [f"127.0.0.1:{port}" for port in free_ports(3)]
 
 
-def _is_listening(port: int) -> bool:
+def is_listening(port: int) -> bool:
     with socket.socket() as probe:
         return probe.connect_ex(("127.0.0.1", port)) == 0
 

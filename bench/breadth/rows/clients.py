@@ -1,0 +1,155 @@
+"""Many connections, which watch, wait for each other or hold leases."""
+
+import asyncio
+from contextlib import AsyncExitStack
+
+import redis.asyncio
+
+import unisono
+from bench.breadth.data import VALUE, key
+from bench.breadth.lab import Lab, row
+from tests.rigs.processes.programs import spawn
+from unisono import blocking
+
+
+@row(30, 300)
+async def watchers(lab: Lab, n: int) -> None:
+    """Each of `n` connections follows one prefix."""
+
+    async def measure(system, streams, write):
+        await write()
+        await asyncio.gather(*map(anext, streams))
+        with lab.timed("one change, per watcher", 20 * n, system):
+            for _ in range(20):
+                await asyncio.gather(write(), *map(anext, streams))
+
+        async def drain(stream):
+            for _ in range(100):
+                await anext(stream)
+
+        async def trickle():
+            for _ in range(100):
+                await write()
+
+        with lab.timed("a stream of changes, per watcher and change", 100 * n, system):
+            await asyncio.gather(trickle(), *map(drain, streams))
+
+    async with AsyncExitStack() as stack:
+        tables = [await each.open("d", unisono.Dict) for each in await lab.connect(stack, n + 1)]
+        await measure(
+            "unisono",
+            [await each.watch("w/") for each in tables[1:]],
+            lambda: tables[0].set("w/k", VALUE),
+        )
+    for system, server in lab.redises:
+        async with AsyncExitStack() as stack:
+            client = await stack.enter_async_context(
+                redis.asyncio.from_url(server.url, max_connections=n + 2)
+            )
+            subscribers = [
+                await stack.enter_async_context(client.pubsub(ignore_subscribe_messages=True))
+                for _ in range(n)
+            ]
+            for each in subscribers:
+                await each.subscribe("w")
+            await asyncio.sleep(0.5)
+            await measure(
+                system, [each.listen() for each in subscribers], lambda: client.publish("w", VALUE)
+            )
+    if lab.etcd:
+        async with AsyncExitStack() as stack:
+            clients = [await stack.enter_async_context(lab.etcd.connect()) for _ in range(n)]
+            streams = [aiter(await each.watch_prefix(b"w/")) for each in clients]
+            await measure("etcd", streams, lambda: clients[0].put(b"w/k", VALUE.encode()))
+
+
+@row(20, 200)
+async def contention(lab: Lab, n: int) -> None:
+    """`n` connections share one lock, semaphore or barrier."""
+
+    async def take(make, turns):
+        for _ in range(turns):
+            async with make():
+                await asyncio.sleep(0)
+
+    async def meet(client):
+        for _ in range(5):
+            await client.barrier("b", n).wait()
+
+    async with AsyncExitStack() as stack:
+        clients = await lab.connect(stack, n)
+        for step, options in (
+            ("lock", {}),
+            ("semaphore", {"permits": 5}),
+            ("shared lock", {"shared": True}),
+        ):
+            with lab.timed(f"{step}, per hand-over", 600):
+                await asyncio.gather(
+                    *(take(lambda c=c: c.lock(step, **options), 600 // n) for c in clients)
+                )
+        with lab.timed("barrier, per party", 5 * n):
+            await asyncio.gather(*map(meet, clients))
+        observers = [each.lock("leader").watch() for each in clients]
+        await asyncio.gather(*map(anext, observers))
+        with lab.timed("election, per observer and change", 10 * n):
+            for _ in range(5):
+                async with clients[0].lock("leader", value="me"):
+                    await asyncio.gather(*map(anext, observers))
+                await asyncio.gather(*map(anext, observers))
+    if lab.etcd:
+        with lab.timed("lock, per hand-over", 200, "etcd"):  # etcd's own recipe, in Go
+            script = (
+                f"for i in $(seq {200 // n}); do {' '.join(lab.etcd.command)} lock l true; done"
+            )
+            for each in [spawn("sh", "-c", script) for _ in range(n)]:
+                each.wait()
+        figures = lab.results["lock, per hand-over"]["etcd"]
+        figures["cpu"] -= figures["client"]  # the start of each etcdctl is left out
+        del figures["wall"]
+
+
+@row(1)
+def renewals(lab: Lab, n: int) -> None:
+    """Calls that renew a lease, beside a plain write."""
+    table, lease = lab.open("d"), lab.store.grant_lease(60)
+    lab.pids["write"] = lab.pids["unisono"]
+    with lab.store.lock("l") as lock:
+        for step, call in ("Acquisition.check", lock.check), ("Lease.renew", lease.renew):
+            for system, each in ("unisono", call), ("write", lambda: table.set("k", 1)):
+                with lab.timed(step, 50, system):
+                    for _ in range(50):
+                        each()
+
+
+@row(100, 1000)
+async def clients(lab: Lab, n: int) -> None:
+    """`n` connections with the default lease."""
+    lab.start()
+    tls = {"url": f"tls://{lab.cluster.tls[lab.primary]}", "credentials": lab.cluster.credentials}
+    for name, options in ("Unix socket", {"url": lab.url}), ("TLS", tls):
+        for verb in "get", "add":
+            with lab.timed(f"connect, {verb} and close, {name}", 50):
+                for _ in range(50):
+                    with blocking.connect(**options) as client:
+                        getattr(client.open("ready", blocking.Counter), verb)()
+    for system, server in lab.redises:
+        for verb, call in ("get", redis.Redis.get), ("add", redis.Redis.incr):
+            with lab.timed(f"connect, {verb} and close, Unix socket", 50, system):
+                for _ in range(50):
+                    with redis.from_url(server.url) as client:
+                        call(client, "ready")
+    async with AsyncExitStack() as stack:
+        rss = lab.resident_bytes()
+        with lab.timed("connect and write, per client", n):
+            connections = await lab.connect(stack, n, lease=None)
+        lab.note("memory of a client in its member", bytes=(lab.resident_bytes() - rss) / (n / 3))
+        with lab.timed("idle, per client and second", 5 * n):
+            await asyncio.sleep(5)
+        tables = [await each.open("d", unisono.Dict) for each in connections]
+        await asyncio.gather(
+            *(each.set(key(i), 1, ephemeral=True) for i, each in enumerate(tables))
+        )
+        with lab.timed("idle with an ephemeral key, per client and second", 8 * n):
+            await asyncio.sleep(8)
+        with lab.timed("close, per client", n):
+            await asyncio.gather(*(each.close() for each in connections))

@@ -1,0 +1,63 @@
+"""A queue with a long backlog."""
+
+import asyncio
+import threading
+import time
+
+import unisono
+from bench.breadth.data import VALUE, batches
+from bench.breadth.lab import Lab, row
+
+
+@row(10_000, 100_000)
+async def backlog(lab: Lab, n: int) -> None:
+    async with unisono.connect(lab.url, timeout=120, lease=120) as client:
+        jobs, later = (
+            await client.open("q", unisono.Queue),
+            await client.open("later", unisono.Queue),
+        )
+        rss = lab.resident_bytes()
+        with lab.timed("put, 1,000 at a time", n):
+            for batch in batches(n):
+                await asyncio.gather(*(jobs.put(VALUE) for _ in batch))
+            lab.settle()
+        lab.note("memory of a job", bytes=(lab.resident_bytes() - rss) / n)
+        queue = lab.open("q", "Queue")
+        with lab.timed("reserve, blocking, one at a time", 300):
+            for _ in range(300):
+                with queue.reserve():
+                    pass
+        stop, left = threading.Event(), iter(range(299, -1, -1))
+        with lab.timed("consume, blocking, one at a time", 300):
+            queue.consume(lambda job: next(left) or stop.set(), stop=stop)
+        with lab.timed("take 100 and acknowledge, blocking, per job", 1000):
+            for _ in range(10):
+                for job in queue.take(100):
+                    queue.acknowledge(job, wait=False)
+        with lab.timed("waiting, per job", n):
+            sum(1 for _ in queue.waiting())
+        with lab.timed("purge, per job", n):
+            queue.purge()
+            lab.settle()
+        end = time.monotonic() + 2 + n / 5000
+        with lab.timed("put with a delay, 1,000 at a time", n):
+            for batch in batches(n):
+                await asyncio.gather(
+                    *(later.put(VALUE, delay=max(0.1, end - time.monotonic())) for _ in batch)
+                )
+        await asyncio.sleep(end - time.monotonic() - 0.1)
+        with lab.timed("delayed jobs become ready and are taken, per job", n):
+            left = n
+            while left:
+                taken = await later.take(256)
+                await asyncio.gather(*map(later.acknowledge, taken))
+                left -= len(taken)
+    for system, server in lab.redises:
+        used = server.info("memory")["used_memory"]
+        for batch in batches(n):
+            server.rpush("q", *[VALUE] * len(batch))
+        lab.note("memory of a job", system, bytes=(server.info("memory")["used_memory"] - used) / n)
+        for step in "reserve", "consume":
+            with lab.timed(f"{step}, blocking, one at a time", 300, system):
+                for _ in range(300):
+                    server.lrem("taken", 1, server.blmove("q", "taken", 0))
