@@ -10,8 +10,10 @@ from ._base.errors import ClusterTimeout as ClusterTimeout
 from ._base.errors import CommitUnknown as CommitUnknown
 from ._base.errors import Compacted as Compacted
 from ._base.errors import ConfigError as ConfigError
+from ._base.errors import Conflict as Conflict
 from ._base.errors import ConnectionLost as ConnectionLost
 from ._base.errors import CsError as CsError
+from ._base.errors import JobGone as JobGone
 from ._base.errors import LeaseLost as LeaseLost
 from ._base.errors import PermissionDenied as PermissionDenied
 from ._base.errors import QuotaExceeded as QuotaExceeded

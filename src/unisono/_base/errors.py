@@ -247,6 +247,46 @@ class QuotaExceeded(UnisonoError):
     """
 
 
+class Conflict(UnisonoError):
+    """A key that a transaction has read or required has changed, so nothing has been written.
+
+    Run the transaction again, including its reads.
+
+    Example:
+        >>> issubclass(unisono.Conflict, unisono.UnisonoError)
+        True
+    """
+
+
+class JobGone(UnisonoError):
+    """A job that a transaction acknowledges no longer exists, so nothing has been written.
+
+    Another attempt has finished the job, or it has been deleted or replaced. If it is the job of a
+    handler, `Queue.consume` takes it as finished.
+
+    Args:
+        queue: The name of the job's queue.
+        job_id: The job's ID.
+
+    Attributes:
+        queue: The name of the job's queue.
+        job_id: The job's ID.
+
+    Example:
+        >>> print(unisono.JobGone("mail", 7))
+        job 7 of queue 'mail' has been finished or deleted, so the transaction has changed nothing
+    """
+
+    def __init__(self, queue: str, job_id: int) -> None:
+        super().__init__(queue, job_id)
+        self.queue = queue
+        self.job_id = job_id
+
+    def __str__(self) -> str:
+        job = f"job {self.job_id} of queue {self.queue!r}"
+        return f"{job} has been finished or deleted, so the transaction has changed nothing"
+
+
 class Compacted(UnisonoError):
     """A watch cannot continue without a gap, because the changes it needs have been discarded.
 
