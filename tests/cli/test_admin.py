@@ -24,7 +24,7 @@ LISTEN = f"{LOOP}.73.1:17473"
 VALUE = {"bytes": b"\xff", "keys": {1: (2,)}, "nan": float("nan"), "text": "é\x1b\x9b\ud800"}
 VALUE_AS_JSON = {
     "bytes": {"$base64": "/w=="},
-    "keys": {"$items": [[1, [2]]]},
+    "keys": {"$items": [[1, {"$tuple": [2]}]]},
     "nan": {"$float": "nan"},
     "text": "é\x1b\x9b\ud800",
 }

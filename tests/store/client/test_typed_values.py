@@ -3,7 +3,7 @@
 import asyncio
 import re
 from ast import PyCF_ALLOW_TOP_LEVEL_AWAIT
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -17,6 +17,7 @@ import pytest
 import unisono
 from tests.store.support.real_members import Members, members
 from unisono import Counter, Dict, Queue, Set, UsageError, blocking
+from unisono.testing import Store
 
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "how-to" / "share-objects.md"
 
@@ -136,3 +137,34 @@ async def test_how_to_samples_run(cluster: Members, tmp_path: Path) -> None:
             exec(threaded, names | {"cluster": client})  # noqa: S102  # trusted input
 
     await asyncio.to_thread(work)
+
+
+@pytest.fixture
+def client() -> Iterator[blocking.Cluster]:
+    with Store() as store:
+        yield store.connect_blocking()
+
+
+def test_errors_about_stored_values_name_the_object_and_the_key(client: blocking.Cluster) -> None:
+    flags = client.open("flags", blocking.Dict[Any, bool])
+    client.open("flags", blocking.Dict).update({"good": True, ("bad", 7): "true"})
+    client.open("seen", blocking.Set).add(("bad", 7))
+    bad = "bad", 7
+    with flags.mirror() as mirror:
+        reads: list[Callable[[], object]] = [
+            lambda: flags.get(bad),
+            lambda: flags.entry(bad),
+            lambda: flags.get_many(["good", bad]),
+            lambda: [*flags.items()],
+            lambda: [*flags.entries()],
+            lambda: flags.pop(bad),
+            lambda: flags.increment(bad),
+            flags.watch(after=0).poll,
+            lambda: mirror[bad],
+            mirror.copy,
+            lambda: [*client.open("flags", blocking.Dict[str, Any]).items()],
+            lambda: [*client.open("seen", blocking.Set[str]).members()],
+        ]
+        for read in reads:
+            with pytest.raises(UsageError, match=r"\('bad', 7\).*(Dict 'flags'|Set 'seen')"):
+                read()

@@ -13,6 +13,7 @@ import pytest
 
 import unisono
 from tests.rigs.processes.members import Member, member
+from tests.store.support.odd_values import ODD_VALUES
 from unisono import blocking
 from unisono.blocking import Dict
 from unisono.store.commands.data import dead_letters, delete, get, watch
@@ -97,6 +98,33 @@ def test_bytes_pass_through_unchanged(run: Run, monkeypatch: pytest.MonkeyPatch)
     assert run("get files a") == (0, "\udcff\0\n")
     with pytest.raises(SystemExit, match="2"):
         run("set files a '{' --type json")
+
+
+@pytest.mark.long
+def test_set_reads_back_what_get_prints(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    def pipe(source: str, target: str) -> None:
+        output = run(source)[1].encode(errors="surrogateescape")
+        monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(output)))
+        assert run(target) == (0, "")
+
+    with blocking.connect() as client:
+        table = client.open("odd", Dict)
+        for value in [ODD_VALUES, "5", 5, True, None, "text\n", "", b"\xff\n", "\ud83d\ude00"]:
+            table.set("a", value)
+            table.delete("b")
+            pipe("get odd a", "set odd a -")
+            pipe("get odd a --type json", "set odd b - --type json")
+            assert repr(table.get_many(["a", "b"])) == repr({"a": value, "b": value})
+
+
+def test_set_keeps_the_type_of_a_key(run: Run) -> None:
+    run("set flags beta true --type json")
+    run("set flags name true")
+    assert run("set flags beta false") == (0, "")
+    assert run("set flags beta off") == (2, "")
+    assert run("get flags") == (0, 'beta\tfalse\nname\t"true"\n')
+    assert run("set flags beta off --type text") == (0, "")
+    assert run("get flags beta --type json") == (0, '"off"\n')
 
 
 def test_reading_creates_no_dict(run: Run) -> None:

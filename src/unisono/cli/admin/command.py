@@ -60,9 +60,9 @@ from unisono.store.commands.client_command import (
 )
 from unisono.store.limits import REVOCATION_BYTES_MAX, REVOCATIONS_MAX
 from unisono.store.server.admin import offline
-from unisono.store.server.admin.json_values import to_json
 from unisono.store.server.admin.overview import MemoryQuota
 from unisono.store.state.catalog import ObjectInfo, ObjectPage
+from unisono.store.wire.json_values import to_json
 from unisono.store.wire.permissions import read_revocation
 
 TIMEOUT_SECONDS: Final = 30.0

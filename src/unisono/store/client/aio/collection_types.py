@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Generic
 from unisono._base.errors import ClusterError
 from unisono.store.client.aio.dictionary import Scan
 from unisono.store.client.aio.primitives import Call
+from unisono.store.client.decoder import Decoder
 from unisono.store.client.remote.requests import WriteDestination, encode_name
 from unisono.store.wire.calls import CounterCalls, SetCalls
 from unisono.store.wire.values import K, create_codecs
@@ -36,7 +37,7 @@ class Set(Generic[K]):
         self._name = name
         self._destination = WriteDestination(SetCalls.kind, encode_name(name))
         (codec,) = create_codecs(type_arguments, 1)
-        self._encode, self._decode = codec.encode_key, codec.decode_key
+        self._encode, self._decode = codec.encode_key, Decoder(SetCalls.kind, name, codec).key
         self._encode_new = codec.encode_new_key
 
     def __repr__(self) -> str:

@@ -30,9 +30,10 @@ from unisono._os.entropy import random_bytes
 from unisono.store.client import fences
 from unisono.store.client.keeper import Keeper
 from unisono.store.client.remote.channel import Channel
-from unisono.store.client.remote.requests import ClientQuery, Command
+from unisono.store.client.remote.requests import ClientQuery, Command, WriteDestination
 from unisono.store.limits import BATCH_BYTES, CLIENT_ITEMS_PER_BATCH_MAX, OPERATION_BYTES_MAX
 from unisono.store.wire import messages
+from unisono.store.wire.calls import DictCalls
 from unisono.store.wire.payloads import (
     Failure,
     decode_error,
@@ -292,7 +293,7 @@ class CommandWriter:
             results.reverse()
             for command in batch.commands:
                 if type(result := results.pop()) is Failure:
-                    command.fail(result.error, is_silent=False)
+                    command.fail(_name_dict(result.error, command.destination), is_silent=False)
                 else:
                     command.finish(result)
         elif answer.has_session_ended:
@@ -324,3 +325,10 @@ def _check_runs(data: bytes) -> None:
         check_client_batch(data)
     except WireError as error:
         raise ClusterError(CsError.TOO_BIG, str(error)) from None
+
+
+def _name_dict(error: Exception, to: WriteDestination) -> Exception:
+    """Complete an error about a key, since the state of a `Dict` does not know its own name."""
+    if type(error) is not UsageError or to.kind != DictCalls.kind:
+        return error
+    return UsageError(f"{error} (in Dict {to.name.decode(errors='backslashreplace')!r})")

@@ -35,6 +35,7 @@ from unisono._base.errors import (
 )
 from unisono._os import forks
 from unisono.store.client import fences
+from unisono.store.client.decoder import Decoder
 from unisono.store.client.entries import AnyLease, Entry, KeyEvent, Put
 from unisono.store.client.fences import current_deadline
 from unisono.store.client.remote.requests import WriteDestination, encode_name
@@ -125,6 +126,7 @@ class Dict(Generic[K, V]):
         self._name = name
         self._destination = WriteDestination(DictCalls.kind, encode_name(name))
         self._keys, self._values = create_codecs(type_arguments, 2)
+        self._decoder = Decoder(DictCalls.kind, name, self._keys, self._values)
 
     def __repr__(self) -> str:
         return f"<Dict {self._name!r}>"
@@ -137,8 +139,8 @@ class Dict(Generic[K, V]):
     def get(self, key: K, default: T) -> V | T: ...
     def get(self, key: K, default: Any = None) -> Any:
         """Return the value of `key`, or `default` if it is missing."""
-        arguments, convert = (self._keys.encode_key(key),), self._decode_or(default)
-        return self._session.read(DictCalls.get, self._destination.name, arguments, convert)
+        convert = self._decode_or(stored := self._keys.encode_key(key), default)
+        return self._session.read(DictCalls.get, self._destination.name, (stored,), convert)
 
     def entry(self, key: K) -> Entry[K, V] | None:
         """Return the value, revisions and expiry of `key`, or None if it is missing."""
@@ -161,9 +163,9 @@ class Dict(Generic[K, V]):
         while len(values) < len(stored):
             page = _take_page(stored, len(values))
             values += self._session.read(DictCalls.get_many, self._name, (page,))
-        fetched = dict(zip(stored, values, strict=True))
-        found = {key: data for key, each in wanted if (data := fetched[each]) is not None}
-        return {key: self._values.decode(data) for key, data in found.items()}
+        fetched, decode = dict(zip(stored, values, strict=True)), self._decoder.value
+        found = {key: (each, data) for key, each in wanted if (data := fetched[each]) is not None}
+        return {key: decode(*pair) for key, pair in found.items()}
 
     def count(self, prefix: str = "") -> int:
         """Return the number of keys that start with `prefix`."""
@@ -236,7 +238,7 @@ class Dict(Generic[K, V]):
         """
         mirror: DictMirror[K, V]
         mirror = DictMirror(
-            self._session, self._name, self._keys, self._values, to_seconds(max_staleness)
+            self._session, self._name, self._keys, self._decoder, to_seconds(max_staleness)
         )
         mirror._start()
         return mirror
@@ -424,7 +426,7 @@ class Dict(Generic[K, V]):
         return self._pop(key, default)
 
     def _pop(self, key: K, default: Any) -> Any:
-        stored, convert = self._keys.encode_key(key), self._decode_or(default)
+        convert = self._decode_or(stored := self._keys.encode_key(key), default)
         to = replace(self._destination, batch_max=VALUES_PER_BATCH_MAX, window=VALUES_IN_FLIGHT_MAX)
         return self._session.write(to, DictCalls.pop, (stored,), convert)
 
@@ -491,7 +493,7 @@ class Dict(Generic[K, V]):
             page = (_take_page(stored, count),)
             for data, is_aging in self._session.read(DictCalls.get_aging, self._name, page):
                 if data:
-                    found[keys[count]] = self._values.decode(data)
+                    found[keys[count]] = self._decoder.value(stored[count], data)
                     if is_aging:
                         aging.append(keys[count])
                 count += 1
@@ -550,11 +552,11 @@ class Dict(Generic[K, V]):
             validate_number("the ID of the lease", lease := getattr(lease, "id", lease), 1)
         return [None if ttl is None else _encode_ttl(ttl), lease]
 
-    def _decode_or(self, default: Any) -> Callable[[bytes | None], Any]:
-        return lambda data: default if data is None else self._values.decode(data)
+    def _decode_or(self, key: StoredKey, default: Any) -> Callable[[bytes | None], Any]:
+        return lambda data: default if data is None else self._decoder.value(key, data)
 
     def _make_item(self, row: KeyRow) -> tuple[K, V]:
-        return self._keys.decode_key(row[0]), self._values.decode(row[1][HEADER_BYTES:])
+        return self._decoder.key(row[0]), self._decoder.value(row[0], row[1][HEADER_BYTES:])
 
     def _make_any_entry(self, row: KeyRow | None) -> Entry[K, V] | None:
         return None if row is None else self._make_entry(row)
@@ -565,8 +567,8 @@ class Dict(Generic[K, V]):
 
     def _make_event(self, row: RawEvent) -> KeyEvent[K, V]:
         kind, key, data, revision = row
-        value = None if data is None else self._values.decode(data)
-        return KeyEvent(kind, self._keys.decode_key(key), value, revision)
+        value = None if data is None else self._decoder.value(key, data)
+        return KeyEvent(kind, self._decoder.key(key), value, revision)
 
 
 def _take_page(keys: list[StoredKey], start: int) -> list[StoredKey]:
@@ -761,13 +763,13 @@ class DictMirror(Mapping[K, V]):
     """
 
     def __init__(
-        self, session: Session, name: str, keys: Codec, values: Codec, max_staleness: float
+        self, session: Session, name: str, keys: Codec, decoder: Decoder, max_staleness: float
     ) -> None:
         if type(max_staleness) not in (int, float) or not max_staleness > 0:
             raise UsageError(f"max_staleness must be positive, got {max_staleness!r}")
         self._session = session
         self._name = name
-        self._keys, self._values = keys, values
+        self._keys, self._decoder = keys, decoder
         self._max_staleness = max_staleness
         self._copy = _Copy()
         self._failure: UnisonoError | None = None
@@ -820,7 +822,7 @@ class DictMirror(Mapping[K, V]):
             data = items.get(stored)
         if data is None:
             raise KeyError(key)
-        value: V = self._values.decode(data)
+        value: V = self._decoder.value(stored, data)
         return value
 
     def __len__(self) -> int:
@@ -829,12 +831,12 @@ class DictMirror(Mapping[K, V]):
             return len(items)
 
     def __iter__(self) -> Iterator[K]:
-        return map(self._keys.decode_key, self._read_all())
+        return map(self._decoder.key, self._read_all())
 
     def copy(self) -> dict[K, V]:
         """Return all keys and values at one revision, in no particular order."""
-        decode_key, decode = self._keys.decode_key, self._values.decode
-        return {decode_key(key): decode(data) for key, data in self._read_all().items()}
+        decode_key, decode = self._decoder.key, self._decoder.value
+        return {decode_key(key): decode(key, data) for key, data in self._read_all().items()}
 
     def items(self) -> ItemsView[K, V]:
         """Return the items of a `copy`."""

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from unisono._os.command import CommandParser, between, printable
 from unisono.store.commands.client_command import EXIT_UNKNOWN, STATUSES, Call, add_connection
-from unisono.store.server.admin.json_values import to_json
+from unisono.store.wire.json_values import add_tags, from_json, to_json
 
 EXIT_NO: Final = 1
 WRITE_STATUSES: Final = {EXIT_UNKNOWN: "timed out after sending the change, which may take effect"}
@@ -38,15 +38,18 @@ def parse_text(argument: str) -> str:
 
 
 def format_value(value: Any) -> str:
-    """Return a value as one line: a printable string as it is, and anything else as JSON."""
-    return value if isinstance(value, str) and value.isprintable() else printable(to_json(value))
+    """Return a value as one line of JSON, except for printable text that is not itself JSON."""
+    if isinstance(value, str) and value.isprintable():
+        try:
+            from_json(value)
+        except ValueError:
+            return value
+    return to_json(value)
 
 
 def print_record(**fields: Any) -> None:
     """Print one line of JSON."""
-    print(
-        json.dumps({name: json.loads(to_json(each)) for name, each in fields.items()}), flush=True
-    )
+    print(json.dumps({name: add_tags(each) for name, each in fields.items()}), flush=True)
 
 
 async def explain_absence(call: Call, kind: str, name: str) -> str:

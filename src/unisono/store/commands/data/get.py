@@ -6,10 +6,11 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
-from unisono._os.command import CommandParser, make_output_private, printable
+from unisono._os.command import CommandParser, make_output_private
 from unisono.store.client.aio.dictionary import Dict
 from unisono.store.commands.client_command import Call, run_client
 from unisono.store.commands.data import common
+from unisono.store.wire.json_values import to_json
 
 
 def parser() -> CommandParser:
@@ -18,11 +19,17 @@ def parser() -> CommandParser:
         "data get",
         "Print the value of KEY in a replicated Dict. The read is linearizable. Strings and bytes "
         "are printed as they are, and other values as JSON. With --prefix, or without KEY, print "
-        "one line for each key, in sorted order, with a tab before the value.",
+        "one line for each key, in sorted order, with a tab before the value. There, a string "
+        "that could be taken for JSON is quoted.",
         {0: "the key exists, or keys were listed", common.EXIT_NO: "no such key or Dict"},
     )
     parser.add_argument("key", nargs="?", type=common.parse_text, metavar="KEY", help="the key")
     parser.add_argument("--prefix", action="store_true", help="list all keys that start with KEY")
+    parser.add_argument(
+        "--type",
+        choices=("json",),
+        help="print strings and bytes as JSON too, for `unisono data set --type json`",
+    )
     return parser
 
 
@@ -45,13 +52,16 @@ async def _get(options: argparse.Namespace, call: Call) -> int:
             common.print_record(revision=entries.revision, entries=records)
         else:
             async for each in entries:
-                print(f"{common.format_value(each.key)}\t{common.format_value(each.value)}")
+                show = to_json if options.type else common.format_value
+                print(f"{common.format_value(each.key)}\t{show(each.value)}")
     elif (entry := await table.entry(options.key)) is None:
         absence = await common.explain_absence(call, "Dict", options.dict)
         reason = absence or f"{options.dict!r} has no key {options.key!r}"
         return common.decline("data get", options, reason)
     elif options.json:
         common.print_record(**entry._asdict())
+    elif options.type:
+        print(to_json(entry.value))
     else:
         _print_value(entry.value)
     return 0
@@ -60,8 +70,9 @@ async def _get(options: argparse.Namespace, call: Call) -> int:
 def _print_value(value: Any) -> None:
     """Print a value exactly, unless it could send control sequences to a terminal."""
     if isinstance(value, str | bytes) and not sys.stdout.isatty():
-        sys.stdout.buffer.write(value if isinstance(value, bytes) else f"{value}\n".encode())
-    elif isinstance(value, str):
-        print("\n".join(map(printable, value.split("\n"))))
+        data = value if isinstance(value, bytes) else f"{value}\n".encode(errors="surrogatepass")
+        sys.stdout.buffer.write(data)
+    elif isinstance(value, str) and value.replace("\n", "").isprintable():
+        print(value)
     else:
-        print(common.format_value(value))
+        print(to_json(value))

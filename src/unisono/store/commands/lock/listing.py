@@ -82,7 +82,7 @@ def _describe(holder: "LockHolder") -> str:
 
 
 def _to_record(info: "LockInfo") -> dict[str, object]:
-    from unisono.store.server.admin.json_values import to_json
+    from unisono.store.wire.json_values import add_tags
 
-    holders = [each._asdict() | {"value": json.loads(to_json(each.value))} for each in info.holders]
+    holders = [each._asdict() | {"value": add_tags(each.value)} for each in info.holders]
     return info._asdict() | {"holders": holders}

@@ -39,7 +39,6 @@ from unisono.replication.driver import ReplicaDriver
 from unisono.replication.protocol.configuration import Reconfiguration
 from unisono.replication.status import StoreStatus, describe_cluster
 from unisono.store import limits
-from unisono.store.server.admin.json_values import to_json
 from unisono.store.server.admin.overview import MemoryQuota
 from unisono.store.server.client_expiry import ClientExpiry
 from unisono.store.server.keyring import KEY_LEVEL, KeyReport, Keyring
@@ -53,6 +52,7 @@ from unisono.store.state.operations import (
     SetQuota,
     encode_operation,
 )
+from unisono.store.wire.json_values import to_json
 from unisono.store.wire.permissions import read_revocation
 
 caller: Final[ContextVar[str]] = ContextVar("unisono_caller", default="")
