@@ -24,7 +24,7 @@ from unisono.engine.diagnosis import history as engine
 from unisono.engine.diagnosis.observer import incident_status
 from unisono.replication.status import StoreWait
 from unisono.store.server.admin.overview import Overview
-from unisono.store.state.job_queue import JobCounts
+from unisono.store.state.job_indexes import JobCounts
 from unisono.store.state.object_table import QueueIndex
 from unisono.testing import Cluster
 

@@ -57,7 +57,7 @@ from unisono.store.commands.member.service import COMMIT_INTERVAL_SECONDS_MIN, _
 from unisono.store.server import queries
 from unisono.store.server.gateway import budget
 from unisono.store.server.gateway.server import LIVENESS_INTERVAL_SECONDS
-from unisono.store.state.job_queue import _back_off
+from unisono.store.state.job_rows import back_off
 from unisono.store.wire.calls import Need, QueryType
 from unisono.store.wire.messages import FENCES_MAX, NAME_BYTES_MAX
 
@@ -757,7 +757,7 @@ OBJECTS: dict[str, Row | tuple[Row, ...]] = {
     ),
     "Pause between the attempts of a job": Ceiling(
         limits.JOB_BACKOFF_SECONDS_MAX,
-        lambda _, seconds: _back_off(500 * seconds, 2) // 1000,
+        lambda _, seconds: back_off(500 * seconds, 2) // 1000,
         far=7_200,
     ),
     "Stored error of a job": Ceiling(limits.JOB_ERROR_BYTES_MAX, store_error, far=HUGE),

@@ -7,7 +7,7 @@ import pytest
 import unisono
 from tests.mutants.mutant import Mutant
 from unisono.store.state.catalog import Catalog
-from unisono.store.state.job_queue import JobIndexes
+from unisono.store.state.job_indexes import JobIndexes
 from unisono.store.state.leases import LeaseTable
 from unisono.store.state.lock_table import LockQueue, LockTable
 from unisono.store.state.object_table import ObjectTable
@@ -33,7 +33,7 @@ CASES = {
     "two consumers": (
         JobIndexes,
         "add_tickets",
-        "self._remove_many(READY, priority, jobs)",
+        "self.remove_many(READY, priority, jobs)",
         "pass",
     ),
     "more holders": (LockQueue, "admits", "< self.permits", "<= self.permits"),

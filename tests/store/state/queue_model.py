@@ -5,6 +5,8 @@ from typing import Any
 
 from unisono.store import limits
 
+WAITING = "ready", "delayed", "blocked"
+
 
 @dataclass
 class ModelJob:
@@ -20,6 +22,8 @@ class ModelJob:
     is_running: bool = False
     has_deadline: bool = False
     key: str | bytes | None = None
+    has_delay: bool = False
+    """Whether a blocked job also waits for a timer."""
 
     def become(self, state: str) -> None:
         self.state, self.holder, self.has_deadline = state, None, False
@@ -30,18 +34,28 @@ class QueueModel:
 
     def __init__(self) -> None:
         self.jobs: dict[int, ModelJob] = {}
-        self.lease = self.last_id = 0
+        self.lease = self.last_id = self.failures = 0
 
     def _find(self, ticket: int) -> list[ModelJob]:
         return [job for job in self.jobs.values() if job.holder == (self.lease, ticket)]
 
-    def _send_back(self, job: ModelJob, state: str) -> None:
-        job.place = self.last_id = self.last_id + 1
+    def _list_successors(self, job: ModelJob) -> list[ModelJob]:
+        others = (x for x in self.jobs.values() if x.key == job.key and x.state == "blocked")
+        return [*others] if job.state == "reserved" else []
+
+    def _requeue(self, job: ModelJob, state: str) -> None:
+        if self._list_successors(job):
+            self.discard(next(number for number, x in self.jobs.items() if x is job))
         job.become(state)
 
-    def _fail(self, job: ModelJob) -> None:
+    def _send_back(self, job: ModelJob, state: str) -> None:
+        job.place = self.last_id = self.last_id + 1
+        self._requeue(job, state)
+
+    def _fail(self, job: ModelJob, state: str = "delayed") -> None:
         job.failures += 1
-        self._send_back(job, "dead" if job.failures == job.attempts else "delayed")
+        self.failures += 1
+        self._send_back(job, "dead" if job.failures == job.attempts else state)
 
     def _interrupt(self, job: ModelJob) -> None:
         job.interruptions += 1
@@ -51,7 +65,7 @@ class QueueModel:
         elif job.interruptions > limits.JOB_PROMPT_RETURNS_MAX:
             self._send_back(job, "delayed")
         else:
-            job.become("ready")
+            self._requeue(job, "ready")
 
     def put(self, _value: bytes, delay: int, attempts: int, _backoff: int, priority: int) -> int:
         self.last_id += 1
@@ -73,6 +87,32 @@ class QueueModel:
 
     follow_up_with_key = put_with_key
 
+    def replace(self, key: str | bytes, *arguments: Any) -> list[Any]:
+        line = [n for n, x in self.jobs.items() if x.key == key and x.state != "dead"]
+        new = self.jobs[number := self.put(*arguments)]
+        for old in line:
+            if self.jobs[old].state == "reserved":
+                new.state, new.has_delay = "blocked", new.state == "delayed"
+            else:
+                new.place = self.jobs.pop(old).place
+        new.key = key
+        return [number, True]
+
+    follow_up_and_replace = replace
+
+    def find(self, number: int | None, key: str | bytes | None) -> list[int]:
+        if key is None:
+            return [each for each in self.jobs if each == number]
+        found = [each for each, job in self.jobs.items() if job.key == key]
+        return [each for each in found if self.jobs[each].state != "dead"] or found[-1:]
+
+    def cancel(self, number: int | None, key: str | bytes | None) -> bool:
+        return bool([*map(self.discard, self.find(number, key))])
+
+    def take_back(self, number: int | None, key: str | bytes | None) -> bool:
+        held = [job for each in self.find(number, key) if (job := self.jobs[each]).holder]
+        return bool([*map(self._interrupt, held)])
+
     def take(self, tickets: list[int], deadline: int | None, is_running: bool = False) -> list[int]:
         ready = [number for number, job in self.jobs.items() if job.state == "ready"]
         ready.sort(key=lambda number: (-self.jobs[number].priority, self.jobs[number].place))
@@ -88,13 +128,17 @@ class QueueModel:
     def release(self, ticket: int, delay: int, _error: bytes, keeps_place: object) -> None:
         for job in self._find(ticket):
             job.attempt -= 1
-            job.become("delayed" if delay else "ready")
-            if not keeps_place:
-                self._send_back(job, job.state)
+            (self._requeue if keeps_place else self._send_back)(
+                job, "delayed" if delay else "ready"
+            )
 
     def fail(self, ticket: int, _error: bytes, is_interrupted: bool) -> None:
         for job in self._find(ticket):
             (self._interrupt if is_interrupted else self._fail)(job)
+
+    def reschedule(self, ticket: int, _error: bytes, pause: int | None) -> None:
+        for job in self._find(ticket):
+            self._fail(job, "dead" if pause is None else "delayed" if pause else "ready")
 
     def postpone(self, ticket: int, _error: bytes) -> None:
         for job in self._find(ticket):
@@ -112,10 +156,14 @@ class QueueModel:
         return True
 
     def discard(self, number: int) -> bool:
-        return self.jobs.pop(number, None) is not None
+        if (job := self.jobs.pop(number, None)) is None:
+            return False
+        for each in self._list_successors(job):
+            each.state = "delayed" if each.has_delay else "ready"
+        return True
 
     def purge(self, has_failed: bool, last: int | None) -> list[Any]:
-        states = ("dead",) if has_failed else ("ready", "delayed")
+        states = ("dead",) if has_failed else WAITING
         found = {
             x: x if has_failed else job.place for x, job in self.jobs.items() if job.state in states
         }
@@ -131,7 +179,8 @@ class QueueModel:
 
     def run_out_timers(self) -> None:
         for job in self.jobs.values():
-            if job.has_deadline:
-                self._fail(job)
-            elif job.state == "delayed":
+            job.has_delay = False
+            if job.state == "delayed":
                 job.become("ready")
+        for job in [each for each in self.jobs.values() if each.has_deadline]:
+            self._fail(job)

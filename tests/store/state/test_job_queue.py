@@ -7,32 +7,41 @@ from typing import Any
 import pytest
 
 from tests.mutants.mutant import Mutant
-from tests.store.state.queue_model import QueueModel
+from tests.store.state.queue_model import WAITING, QueueModel
 from tests.support.cases import fuzzed
 from unisono.replication.levels import LEVELS
 from unisono.store import limits
-from unisono.store.state import job_queue, tables
+from unisono.store.state import job_queue, job_rows, tables
 from unisono.store.state.commands import CommandContext
-from unisono.store.state.job_queue import JobCounts, JobIndexes, QueueState
+from unisono.store.state.job_indexes import JobCounts, JobIndexes, RunningJob
+from unisono.store.state.job_queue import QueueState
+from unisono.store.state.job_rows import Row
 from unisono.store.state.leases import LeaseTable
 from unisono.store.state.object_table import QueueIndex
 from unisono.store.state.operations import Tick
+from unisono.store.wire.calls import JOB_STATES, JobRecord
 from unisono.store.wire.payloads import Failure
+
+KEYS = "", b"\0"
 
 
 class Replica:
     """A queue, and the leases 1 and 2."""
 
-    def __init__(self) -> None:
-        self.time = 0
+    def __init__(self, level: int = LEVELS.high) -> None:
+        self.time, self.level = 0, level
         self.queue = QueueState(table := LeaseTable([]), 0)
         assert [table.grant(8).id for _ in range(2)] == [1, 2]
 
     def run(self, lease: int, name: str, *calls: tuple[Any, ...], token_base: int = 0) -> list[Any]:
         context = CommandContext(1, token_base, lease=lease, time=self.time)
         run = name, len(calls[0]), [each for call in calls for each in call]
-        results = self.queue.run_commands(context, [run], LEVELS.high, 2**40)
+        results = self.queue.run_commands(context, [run], self.level, 2**40)
         return [repr(each.error) if type(each) is Failure else each for each in results]
+
+    def get(self, job: int | None = None, key: str | bytes | None = None) -> JobRecord | None:
+        found = self.queue.get(self.queue.timers.clock_ms, job, key)
+        return found and JobRecord(*found)
 
     def end_lease(self, lease: int, count: int = 1000) -> None:
         self.queue.end_lease(lease, count, 1, 0)
@@ -75,8 +84,12 @@ def sample_call(random: Random, name: str, model: QueueModel) -> tuple[Any, ...]
     }
     arguments["retry"] = [pick([job, *(n for n, x in model.jobs.items() if x.state == "dead")])]
     doomed = [b"job", 0, 1, 20, 255]  # it soon fails, and leaves its key to another job
-    arguments["put_with_key"] = [pick(("", b"\0")), *pick((arguments["put"], doomed))]
-    call = arguments.get(name.replace("follow_up", "put"), [job])
+    arguments["put_with_key"] = [pick(KEYS), *pick((arguments["put"], doomed))]
+    arguments["replace"] = arguments["put_and_replace"] = arguments["put_with_key"]
+    arguments["reschedule"] = [ticket, b"later", pick((None, 0, 50))]
+    arguments["take_back"] = pick(([pick([*held, job]), None], [None, pick(KEYS)]))
+    arguments["cancel"] = arguments["take_back"]
+    call = arguments[name.replace("follow_up", "put")]
     if random.random() < 0.1:
         call[random.randrange(len(call))] = pick((-1, None, 3.0, True, "x", [], [[]], 2**70))
     return tuple(call)
@@ -91,6 +104,23 @@ def check_result(model: QueueModel, name: str, call: tuple[Any, ...], result: An
     assert result == getattr(model, name)(*call)
 
 
+def check_queries(replica: Replica, model: QueueModel) -> None:
+    queue, jobs = replica.queue, model.jobs
+    records = [JobRecord(*each) for each in queue.list_page(0, 0, None)[0]]
+    found = [(x.id, x.state, x.attempt, x.key, bool(x.holder)) for x in records]
+    assert found == [(n, x.state, x.attempt, x.key, bool(x.holder)) for n, x in jobs.items()]
+    for each in filter(lambda x: x.holder, records):
+        assert each.is_last_attempt == (jobs[each.id].failures + 1 == jobs[each.id].attempts)
+    for state in JOB_STATES:
+        listed = {row[0] for row in queue.list_page(0, 0, state)[0]}
+        assert listed == {each.id for each in records if each.state == state}
+    waiting = [x for x, job in jobs.items() if job.state in WAITING]
+    assert [x[0] for x in queue.waiting(0, 0)[0]] == sorted(waiting, key=lambda x: jobs[x].place)
+    for key in KEYS:
+        assert [x.id for x in [replica.get(key=key)] if x] == model.find(None, key)[:1]
+    assert queue.summarize().failures == model.failures
+
+
 def check_seed(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """One replica runs batches. The other runs single commands, and restarts from snapshots."""
     monkeypatch.setattr(tables, "BLOCK_ITEMS_MAX", 4 ** (seed % 3) + 1)
@@ -99,7 +129,10 @@ def check_seed(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     random, one, two, model = Random(seed), Replica(), Replica(), QueueModel()
     names = [*QueueState.list_commands(LEVELS.high), "put", "put", "reserve", "fail", "release"]
     names += "put_with_key", "put_with_key"
+    if seed % 2:  # a successor needs a job with a key at the front
+        names = [each for each in names if each != "put"] + ["replace", "take"] * 4
     for step in range(400):
+        one.time = two.time = random.randrange(100)
         model.lease, name = random.randint(1, 2), random.choice(names)
         calls = [sample_call(random, name, model) for _ in range(random.randint(1, 3))]
         for call, result in zip(calls, one.run(model.lease, name, *calls), strict=True):
@@ -114,9 +147,7 @@ def check_seed(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
         found = {x["id"]: (x["state"], x["attempt"]) for x in one.queue.export()}
         assert found == {number: (job.state, job.attempt) for number, job in model.jobs.items()}
         assert one.queue.summarize() == two.queue.summarize()
-        waiting = [x for x, job in model.jobs.items() if job.state in ("ready", "delayed")]
-        listed = [row[0] for row in one.queue.waiting(0)[0]]
-        assert listed == sorted(waiting, key=lambda x: model.jobs[x].place)
+        check_queries(two, model)
         two = two if step % 20 else two.copy()
         assert [*one.queue.snapshot()] == [*two.queue.snapshot()]
     for job in model.jobs:
@@ -124,7 +155,7 @@ def check_seed(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     assert one.queue.measure() == 0
 
 
-@pytest.mark.parametrize("seed", fuzzed(range(3)))
+@pytest.mark.parametrize("seed", fuzzed(range(4)))
 def test_replicas_agree_with_the_model(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     check_seed(seed, monkeypatch)
 
@@ -133,22 +164,34 @@ BUGS = {
     "lowest priority first": (JobIndexes, "add_tickets", "max(lanes)", "min(lanes)"),
     "transfer loses priorities": (QueueState, "index_loaded", "priority, jobs", "0, jobs"),
     "release counts": (QueueState, "release", "row.attempt - 1", "row.attempt"),
-    "interruptions count": (QueueState, "_end_attempt", " - old.interruptions", ""),
+    "interruptions count": (Row, "is_last_attempt", " - self.interruptions", ""),
     "prefetched job is buried": (QueueState, "take", "is_running=False", "is_running=True"),
     "transfer loses places": (QueueState, "index_loaded", " or any(place)", ""),
     "released job stays ahead": (QueueState, "release", "if keeps_place", "if True"),
-    "failed job stays ahead": (QueueState, "_end_attempt", "_send_back", "_requeue"),
+    "failed job stays ahead": (QueueState, "_count_failure", "_send_back", "_requeue"),
     "taken over job survives": (
         QueueState,
         "discard",
         "job not in self._rows",
         "job not in self._rows or self._row(job).lease not in (0, self._context.lease)",
     ),
-    "purge takes reserved jobs": (QueueState, "purge", "DELAYED)", "DELAYED, RESERVED)"),
+    "purge takes reserved jobs": (QueueState, "purge", "else WAITING", "else (*WAITING, RESERVED)"),
     "dead letter holds its key": (QueueState, "_move_key", "(FAILED, None)", "(None,)"),
     "retry ignores the key": (QueueState, "retry", "if job in self._keys", "if False"),
     "retried job holds no key": (QueueState, "_move_key", "elif old_state == FAILED", "elif False"),
     "purge takes later jobs": (QueueState, "purge", "last.__ge__", "bool"),
+    "successor runs beside its job": (QueueState, "_enqueue_with_key", "state=BLOCKED", ""),
+    "running job is replaced": (QueueState, "_enqueue_with_key", " or old.state == RESERVED", ""),
+    "replaced job starves": (QueueState, "_enqueue_with_key", "old.place or line[-1]", "0"),
+    "older value runs again": (QueueState, "_requeue", "self._find_successor(job)", "False"),
+    "successor waits forever": (QueueState, "_free_key", "== BLOCKED", "is None"),
+    "successor skips its delay": (QueueState, "_free_key", "self.timers.find(heir)", "False"),
+    "delay unblocks a successor": (QueueState, "_on_due", "row.state == BLOCKED", "False"),
+    "cancelled key keeps a job": (QueueState, "cancel", "reversed(jobs)", "jobs[:1]"),
+    "taking back uses an attempt": (QueueState, "take_back", "_interrupt", "_end_attempt"),
+    "chosen pauses never end": (QueueState, "_count_failure", "new.is_last_attempt", "False"),
+    "transfer loses dead keys": (QueueState, "index_loaded", '"_keys"', "None"),
+    "transfer loses start times": (JobIndexes, "add", "row.started_at", "0"),
 }
 
 
@@ -157,7 +200,7 @@ BUGS = {
 def test_model_finds_bug(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(job_queue, "_discard_all", None, raising=False)  # a decorator names it
     with Mutant(bug, bug, *BUGS[bug]).applied(), pytest.raises(AssertionError):
-        list(map(check_seed, range(3), [monkeypatch] * 3))
+        list(map(check_seed, range(6), [monkeypatch] * 6))
 
 
 def test_dying_consumers_bury_only_a_job_that_they_were_running() -> None:
@@ -210,7 +253,7 @@ def test_handed_back_job_keeps_its_new_place_until_it_moves_again() -> None:
     (later,) = replica.run(1, "put", (b"job", 0, 2, 0))
     replica.run(1, "take", ([0, 1, 2], None))
     replica.end_lease(1)
-    assert [*replica.copy().queue.indexes.list_jobs(job_queue.READY)] == [2, 1, later]
+    assert [*replica.copy().queue.indexes.list_jobs(job_rows.READY)] == [2, 1, later]
 
 
 def test_batch_of_acknowledgements_frees_the_keys() -> None:
@@ -271,11 +314,75 @@ def test_index_totals_all_queues_and_lists_first_those_that_need_attention() -> 
     index.update(b"app/old", None, old := JobCounts(ready=1, due_at=100))
     index.update(b"app/stuck", None, JobCounts(reserved=4, dead=5))
     index.update(b"other", None, JobCounts(ready=1, dead=1, due_at=150))
-    assert index.totals == (4, 1, 4, 6, 100)
+    assert index.totals == JobCounts(4, 1, 4, 6, 100)
     assert index.select((b"app/",), 2) == [b"app/stuck", b"app/old"]
     assert index.select((b"app/",), 5) == [b"app/stuck", b"app/old", b"app/new", b"app/idle"]
     index.update(b"app/old", old, None)
-    assert (index.count, index.totals) == (4, (3, 1, 4, 6, 150))
+    assert (index.count, index.totals) == (4, JobCounts(3, 1, 4, 6, 150))
+
+
+def test_index_finds_the_job_that_has_run_for_longest_in_any_queue() -> None:
+    index, stuck, young = QueueIndex(), RunningJob(100, 9, 1), RunningJob(200, 7, 2)
+    index.update(b"a", None, JobCounts(reserved=1, failures=2, oldest=young))
+    index.update(b"b", None, old := JobCounts(reserved=1, failures=3, oldest=stuck))
+    assert (index.totals.failures, index.totals.oldest) == (5, stuck)
+    assert index.select((b"",), 1) == [b"b"]
+    index.update(b"b", old, JobCounts(failures=3))
+    assert (index.totals.failures, index.totals.oldest) == (5, young)
+
+
+@pytest.mark.parametrize("level", [5, 6])
+def test_back_off_has_jitter_from_level_6(level: int) -> None:
+    replica = Replica(level)
+    replica.run(1, "put", *[(b"job", 0, 2, 60_000)] * 50)
+    replica.run(1, "take", ([*range(50)], None))
+    replica.run(1, "fail", *((ticket, b"", False) for ticket in range(50)))
+    pauses = {row.timer_ms for job in range(1, 51) if (row := replica.get(job))}
+    if level < 6:
+        assert (pauses, replica.queue.summarize().trim()) == ({60_000}, (0, 50, 0, 0, None))
+    else:
+        assert len(pauses) > 45
+        assert pauses < {*range(45_000, 60_001)}
+
+
+def test_times_of_a_job_outlast_its_attempts_and_a_transfer() -> None:
+    replica = Replica(5)
+    replica.time = 50
+    replica.run(1, "put", (b"old", 7_000, 1, 0))
+    replica.time, replica.level = 100, 6
+    replica.run(1, "put", (b"job", 0, 1, 0), (b"waiting", 0, 1, 0), (b"late", 9_000, 1, 0))
+    replica.time = 200
+    replica.run(1, "reserve", (0, None))
+    replica.run(1, "fail", (0, b"oops", False))
+    replica.time = 300
+    replica.run(1, "retry", (2,))
+    jobs = filter(None, map(replica.copy().get, range(1, 5)))
+    assert [(x.created_at, x.due_at, x.started_at, x.error) for x in jobs] == [
+        (0, 57, 0, ""),
+        (100, 300, 200, "oops"),
+        (100, 100, 0, ""),
+        (100, 109, 0, ""),
+    ]
+
+
+def test_late_acknowledgement_spares_the_replacement() -> None:
+    replica, options = Replica(), (0, 5, 0, 0)
+    replica.run(1, "replace", ("key", b"old", *options))
+    replica.run(1, "reserve", (0, None))
+    replica.end_lease(1)
+    replica.run(2, "replace", ("key", b"new", *options))
+    assert replica.run(1, "discard", (1,)) == [False]
+    assert replica.run(2, "reserve", (0, None))[0][1] == b"new"
+
+
+def test_full_queue_accepts_a_replacement_but_no_successor() -> None:
+    replica, call = Replica(), ("key", b"job", 0, 5, 0, 0)
+    replica.run(1, "set_limits", (1, 100))
+    assert replica.run(1, "replace", call, call) == [[1, True], [2, True]]
+    assert "the queue is full" in replica.run(1, "replace", ("key", bytes(100), *call[2:]))[0]
+    replica.run(1, "reserve", (0, None))
+    assert "the queue is full" in replica.run(1, "replace", call)[0]
+    assert replica.run(1, "follow_up_and_replace", call) == [[3, True]]
 
 
 def test_age_reveals_a_starving_priority() -> None:
@@ -300,7 +407,7 @@ def test_summary_counts_each_state_and_survives_a_transfer() -> None:
     replica.run(1, "put", (b"late", 60_000, 1, 0), *[(b"job", 0, 1, 0)] * 9)
     replica.run(1, "reserve", *((ticket, None) for ticket in range(5)))
     replica.run(1, "fail", *((ticket, b"", False) for ticket in range(3)))
-    assert replica.copy().queue.summarize() == (4, 1, 2, 3, 100)
+    assert replica.copy().queue.summarize() == (4, 1, 2, 3, 100, 3, (100, 5, 1))
     replica.advance(0)
     replica.advance(70_000)
-    assert replica.queue.summarize() == (5, 0, 2, 3, 160), "a delay is not part of the age"
+    assert replica.queue.summarize()[:5] == (5, 0, 2, 3, 160), "a delay is not part of the age"

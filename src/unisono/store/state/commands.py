@@ -77,6 +77,8 @@ class CommandContext(Struct, gc=False):
     """The number of keys that have made room for its writes."""
     refusal: str = QUOTA_MESSAGE
     """The error message for growth while `is_full` is set."""
+    level: int = 0
+    """The cluster's format level. Only commands know it."""
 
 
 class CommandSpec(NamedTuple):
@@ -227,6 +229,7 @@ class ObjectState(Tracked):
             room_bytes: What is left of the memory quota.
         """
         results: list[object] = []
+        context.level = level
         object.__setattr__(self, "_context", context)  # it needs no undo record
         if room_bytes < BATCH_GROWTH_BYTES_MAX:
             runs = self._split_near_quota(runs, room_bytes)

@@ -14,6 +14,7 @@ from typing import Final
 from weakref import ref
 
 from msgspec import Struct, msgpack
+from msgspec.structs import replace
 
 from unisono._base.errors import UsageError, WireError
 from unisono._base.limits import KIB
@@ -22,7 +23,8 @@ from unisono.store import limits
 from unisono.store.state.collection_types import CounterState, SetState
 from unisono.store.state.commands import ImageLoader, ObjectState
 from unisono.store.state.dictionary import DictState
-from unisono.store.state.job_queue import JobCounts, QueueState
+from unisono.store.state.job_indexes import JobCounts
+from unisono.store.state.job_queue import QueueState
 from unisono.store.state.leases import LeaseTable
 from unisono.store.state.tables import SortedList
 
@@ -292,12 +294,14 @@ class QueueIndex:
 
     def __init__(self) -> None:
         self.count = 0
-        self._ready = self._delayed = self._reserved = self._dead = 0
+        self._ready = self._delayed = self._reserved = self._dead = self._failures = 0
         self._names, self._with_dead = SortedList(), SortedList()
         self._by_age = SortedList()
         """The due time and name of each queue that has a ready job."""
         self._by_depth = SortedList()
         """The same queues, first those with the most ready jobs."""
+        self._by_start = SortedList()
+        """The `JobCounts.oldest` and the name of each queue that has one."""
 
     def update(self, name: bytes, old: JobCounts | None, new: JobCounts | None) -> None:
         """Record a change of a queue. None means that it does not exist."""
@@ -309,6 +313,12 @@ class QueueIndex:
         self._delayed += new.delayed - old.delayed
         self._reserved += new.reserved - old.reserved
         self._dead += new.dead - old.dead
+        self._failures += new.failures - old.failures
+        if old.oldest != new.oldest:
+            if old.oldest:
+                self._by_start.remove((old.oldest, name))
+            if new.oldest:
+                self._by_start.add((new.oldest, name))
         if bool(old.dead) != bool(new.dead):
             (self._with_dead.add if new.dead else self._with_dead.remove)(name)
         if old.ready != new.ready:
@@ -327,7 +337,9 @@ class QueueIndex:
         """The jobs of all queues."""
         oldest = next(self._by_age.starting_at(b""), None)
         due_at = None if oldest is None else int.from_bytes(oldest[:_RANK_BYTES])
-        return JobCounts(self._ready, self._delayed, self._reserved, self._dead, due_at)
+        counts = self._ready, self._delayed, self._reserved, self._dead
+        running, _ = next(self._by_start.starting_at(()), (None, b""))
+        return JobCounts(*counts, due_at, self._failures, running)
 
     def select(self, prefixes: tuple[bytes, ...], count: int) -> list[bytes]:
         """Return up to `count` names with one of `prefixes`, first those that need attention."""
@@ -336,9 +348,11 @@ class QueueIndex:
             names = (key[_RANK_BYTES:] for key in islice(ranking.starting_at(b""), count))
             return (name for name in names if name.startswith(prefixes))
 
-        # The three kinds take turns, so that none of them can fill the list.
+        # The kinds take turns, so that none of them can fill the list.
         dead = islice(_list_matches(self._with_dead, prefixes), count)
-        turns = zip_longest(dead, list_first(self._by_age), list_first(self._by_depth))
+        running = (name for _, name in islice(self._by_start.starting_at(()), count))
+        stuck = (name for name in running if name.startswith(prefixes))
+        turns = zip_longest(dead, list_first(self._by_age), list_first(self._by_depth), stuck)
         urgent = (name for turn in turns for name in turn if name is not None)
         names = chain(urgent, islice(_list_matches(self._names, prefixes), count))
         return [*dict.fromkeys(names)][:count]
@@ -358,7 +372,8 @@ def _list_matches(names: SortedList, prefixes: tuple[bytes, ...]) -> Iterator[by
 
 def snapshot_object(target: CatalogObject) -> Iterator[bytes]:
     """Return the records of an object as of this call."""
-    head = _OBJECT_TAG + msgpack.encode(ObjectRecord(target.row, target.is_packable))
+    row = replace(target.row, jobs=target.row.jobs.trim()) if target.row.jobs else target.row
+    head = _OBJECT_TAG + msgpack.encode(ObjectRecord(row, target.is_packable))
     return chain([head], (_IMAGE_TAG + record for record in target.state.snapshot()))
 
 

@@ -507,6 +507,10 @@ class NumberTable(Table[int]):
         key: int = _NUMBER.unpack_from(entry)[0]
         return key
 
+    def starting_at(self, low: int) -> Iterator[int]:
+        """Iterate over the keys that are not less than `low`. The table must not change."""
+        return map(self.unpack, self._list_entries(self.pack(low)))
+
     def append(self, key: int, value: bytes) -> None:
         """Add a key that is above all others."""
         self._journal.undo.append((Table.__delitem__, self, key))

@@ -11,7 +11,18 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from enum import Enum, auto
-from typing import ClassVar, Generic, Literal, TypeAlias, TypeVar, cast
+from typing import (
+    Any,
+    ClassVar,
+    Final,
+    Generic,
+    Literal,
+    NamedTuple,
+    TypeAlias,
+    TypeVar,
+    cast,
+    get_args,
+)
 
 from unisono.store.wire.keys import StoredKey
 
@@ -156,9 +167,62 @@ NewJob: TypeAlias = tuple[bytes, int, int, int, int]
 """The value, the delay in milliseconds, the attempts, the back-off and the priority."""
 KeyedJob: TypeAlias = tuple[StoredKey, bytes, int, int, int, int]
 """A key, and the fields of a `NewJob`."""
-JobRow: TypeAlias = tuple[int, bytes | None, int, str]
-"""A job's ID, its value unless that is too large for the reply, its attempt and its last error."""
-JobPage: TypeAlias = tuple[list[JobRow], int | None]
+JobRow: TypeAlias = tuple[int, bytes | None, int, str, *tuple[Any, ...]]
+"""The first four fields of a `JobRecord`, or five from level 6. A large value is left out."""
+JobState: TypeAlias = Literal["ready", "delayed", "reserved", "dead", "blocked"]
+JOB_STATES: Final[tuple[JobState, ...]] = get_args(JobState)
+JobName: TypeAlias = tuple[int | None, StoredKey | None]
+"""A job's ID and its key, of which exactly one is None."""
+
+
+class JobHolder(NamedTuple):
+    """The process that has reserved a job.
+
+    Example:
+        >>> jobs = await cluster.open("jobs", unisono.Queue[str])
+        >>> job_id = await jobs.put("resize")
+        >>> async with jobs.reserve():
+        ...     print((await jobs.get(job_id)).holder)
+        JobHolder(client=..., host=..., pid=...)
+    """
+
+    client: str
+    """The name in its credentials, ``unix:USER``, or `(embedded)` in a member's own process."""
+    host: str
+    """The IP address from which it has connected, or else the name of its member's host."""
+    pid: int
+    """Its process ID on `host`. Over TCP, this is what the client has reported."""
+
+
+class JobRecord(NamedTuple):
+    """All that is known about a job. A member of 0.6.0 sends only the first four fields.
+
+    Times are in seconds since the epoch, and 0 if they are unknown.
+    """
+
+    id: int
+    value: bytes
+    attempt: int
+    error: str
+    is_last_attempt: bool
+    state: JobState
+    key: StoredKey | None
+    priority: int
+    attempts: int
+    backoff_ms: int
+    interruptions: int
+    crashes: int
+    created_at: int
+    due_at: int
+    started_at: int
+    timer_ms: int | None
+    """What is left of its delay, or of its deadline if it is reserved."""
+    holder: tuple[str, str, int] | None
+    """The fields of a `JobHolder`."""
+    successor: int | None
+
+
+JobPage: TypeAlias = tuple[list[JobRecord], int | None]
 """Some jobs, and the start of the next page if there is one."""
 
 
@@ -171,6 +235,8 @@ class QueueCalls:
     waiting: QueryType[tuple[int], JobPage] = QueryType(Need.READ)
     reserved: QueryType[tuple[int], JobPage] = QueryType(Need.READ)
     failed: QueryType[tuple[int], JobPage] = QueryType(Need.READ)
+    get: QueryType[JobName, JobRecord | None] = QueryType(Need.READ, level=6)
+    list_: QueryType[tuple[int, str | None], JobPage] = QueryType(Need.READ, level=6)
     find_ready: QueryType[tuple[bytes, ...], int | None] = QueryType(Need.WRITE)
     wait: QueryType[tuple[bytes, ...], int] = QueryType(Need.WRITE)
     wait_alone: QueryType[tuple[bytes, ...], int] = QueryType(Need.WRITE)
@@ -179,14 +245,19 @@ class QueueCalls:
     follow_up: CommandType[NewJob, int] = CommandType()
     put_with_key: CommandType[KeyedJob, tuple[int, bool]] = CommandType(level=5)
     follow_up_with_key: CommandType[KeyedJob, tuple[int, bool]] = CommandType(level=5)
+    replace: CommandType[KeyedJob, tuple[int, bool]] = CommandType(level=6)
+    follow_up_and_replace: CommandType[KeyedJob, tuple[int, bool]] = CommandType(level=6)
     set_limits: CommandType[tuple[int | None, int | None], None] = CommandType()
     retry: CommandType[tuple[int], bool] = CommandType()
     discard: CommandType[tuple[int], bool] = CommandType()
+    cancel: CommandType[JobName, bool] = CommandType(level=6)
+    take_back: CommandType[JobName, bool] = CommandType(level=6)
     purge: CommandType[tuple[bool, int | None], tuple[int, int | None]] = CommandType()
     reserve: CommandType[tuple[int, int | None], JobRow | None] = CommandType()
     take: CommandType[tuple[list[int], int | None], list[JobRow]] = CommandType()
     release: CommandType[tuple[int, int, bytes, bool], None] = CommandType()
     fail: CommandType[tuple[int, bytes, bool], None] = CommandType()
+    reschedule: CommandType[tuple[int, bytes, int | None], None] = CommandType(level=6)
     postpone: CommandType[tuple[int, bytes], None] = CommandType()
 
 

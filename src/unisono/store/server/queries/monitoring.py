@@ -30,7 +30,7 @@ from unisono.store.server.admin.overview import (
 from unisono.store.server.member import Member
 from unisono.store.server.queries import Query, answers
 from unisono.store.server.queries.locks import describe_holders, list_readable
-from unisono.store.state.job_queue import JobCounts
+from unisono.store.state.job_indexes import JobCounts
 from unisono.store.wire.calls import AdminCalls
 from unisono.store.wire.payloads import LockHolder
 

@@ -10,7 +10,7 @@ from unisono.store.server.queries import Answer, Query, answers, register
 from unisono.store.server.watches import IdleConsumers, Watches, read_changes
 from unisono.store.state.commands import QuerySpec
 from unisono.store.state.dictionary import FIRST_REVISION, WatchHistory
-from unisono.store.state.job_queue import READY
+from unisono.store.state.job_rows import READY
 from unisono.store.state.object_table import BUILTIN_TYPES
 from unisono.store.wire.calls import DictCalls, EventPage, Need, QueueCalls, RawEvent, as_row
 from unisono.store.wire.keys import (

@@ -1,0 +1,161 @@
+"""What each member derives from the jobs of a `Queue`, so that no call has to visit them all."""
+
+from collections.abc import Iterator
+from hashlib import sha256
+from itertools import chain, islice
+from typing import Final, NamedTuple
+
+from unisono.store.state.job_rows import READY, RESERVED, WAITING, Row
+from unisono.store.state.tables import NUMBER_BYTES, UNSET, NumberTable, SortedList
+from unisono.store.wire.calls import JOB_STATES
+
+_ID_BITS: Final = 8 * NUMBER_BYTES
+
+
+class RunningJob(NamedTuple):
+    """A reserved job, for monitoring."""
+
+    started_at: int
+    id: int
+    lease: int
+
+
+class JobCounts(NamedTuple):
+    """The number of jobs in each state, and what else monitoring shows of a queue."""
+
+    ready: int = 0
+    delayed: int = 0
+    """This includes the blocked ones."""
+    reserved: int = 0
+    dead: int = 0
+    due_at: int | None = None
+    """The earliest `Row.due_at` of the first ready job of each priority, if there is one."""
+    failures: int = 0
+    """The number of attempts that have failed since the queue was created."""
+    oldest: RunningJob | None = None
+    """The job that has been reserved for longest."""
+
+    def trim(self) -> tuple[object, ...]:
+        """Return the fields for a snapshot. Below level 6, they are the five that 0.6.0 reads."""
+        return self if self.failures or self.oldest else self[:5]
+
+
+class JobIndexes:
+    """What each replica derives from the rows."""
+
+    __slots__ = ("_by_start", "_dead_keys", "_lanes", "_ranks", "counts", "moved", "tickets")
+
+    def __init__(self) -> None:
+        self._lanes: list[dict[int, SortedList]] = [{} for _ in JOB_STATES]
+        """The places of waiting jobs and the IDs of the others. Only ready ones have priorities."""
+        self.moved: dict[int, int] = {}
+        """The waiting jobs whose place is not their ID, by place."""
+        self.counts = [0] * len(JOB_STATES)
+        self.tickets: dict[int, dict[int, int]] = {}
+        """The reserved jobs, by lease and ticket."""
+        self._ranks: dict[int, int] = {}
+        """For each reserved job whose start is known, that time and its ID in one number."""
+        self._by_start = SortedList()
+        """The same numbers."""
+        self._dead_keys = SortedList()
+        """The result of `_rank_dead` for each failed job that has a key."""
+
+    def list_lanes(self, state: int, start: int = 0) -> Iterator[Iterator[int]]:
+        """Return the ascending entries from `start` on for each priority, the highest first."""
+        lanes = self._lanes[state]
+        return (lanes[priority].starting_at(start) for priority in sorted(lanes, reverse=True))
+
+    def list_jobs(self, state: int) -> Iterator[int]:
+        """Return the jobs of a state. Ready ones are in the order in which they are handed out."""
+        return map(self.find_job, chain.from_iterable(self.list_lanes(state)))
+
+    def find_job(self, entry: int) -> int:
+        """Return the job for an entry of a lane."""
+        return self.moved.get(entry, entry)
+
+    def add(self, job: int, row: Row) -> None:
+        """Index a row."""
+        if row.place and row.state in WAITING:
+            self.moved[row.place], job = job, row.place
+        self.add_many(row.state, row.priority, [job])
+        if row.state == RESERVED:
+            self.tickets.setdefault(row.lease, {})[row.ticket] = job
+            self._add_starts([job], row.started_at)
+
+    def remove(self, job: int, row: Row) -> None:
+        """Undo `add`."""
+        if row.state == RESERVED:
+            self.remove_tickets(row.lease, [row.ticket])
+        else:
+            entry = row.place if self.moved.pop(row.place, None) else job
+            self.remove_many(row.state, row.priority, [entry])
+
+    def add_many(self, state: int, priority: int, jobs: list[int]) -> None:
+        """Index ascending jobs of one state and priority."""
+        lanes, key = self._lanes[state], priority if state == READY else 0
+        if key not in lanes:
+            lanes[key] = SortedList()
+        lanes[key].add_many(jobs)
+        self.counts[state] += len(jobs)
+
+    def remove_many(self, state: int, priority: int, jobs: list[int]) -> None:
+        """Undo `add_many`."""
+        lanes, key = self._lanes[state], priority if state == READY else 0
+        lanes[key].remove_many(jobs)
+        if not lanes[key]:
+            del lanes[key]
+        self.counts[state] -= len(jobs)
+
+    def add_tickets(self, lease: int, tickets: list[int], now: int) -> list[int]:
+        """Index the next ready job as reserved for each ticket, and return those jobs."""
+        lanes, reserved = self._lanes[READY], list[int]()
+        while len(reserved) < len(tickets):
+            priority = max(lanes)
+            jobs = [*islice(lanes[priority].starting_at(0), len(tickets) - len(reserved))]
+            self.remove_many(READY, priority, jobs)
+            if self.moved:
+                jobs = [*map(self.moved.pop, jobs, jobs)]
+            self.add_many(RESERVED, priority, sorted(jobs))
+            reserved += jobs
+        self.tickets.setdefault(lease, {}).update(zip(tickets, reserved, strict=True))
+        self._add_starts(reserved, now)
+        return reserved
+
+    def _add_starts(self, jobs: list[int], started_at: int) -> None:
+        if started_at:
+            ranks = [*map((started_at << _ID_BITS).__or__, jobs)]
+            self._ranks.update(zip(jobs, ranks, strict=True))
+            self._by_start.add_many(sorted(ranks))
+
+    def remove_tickets(self, lease: int, tickets: list[int]) -> None:
+        """Remove the job of each ticket from the indexes."""
+        held = self.tickets[lease]
+        self.remove_many(RESERVED, 0, jobs := [*map(held.pop, tickets)])
+        self._by_start.remove_many([self._ranks.pop(job) for job in jobs if job in self._ranks])
+        if not held:
+            del self.tickets[lease]
+
+    def find_oldest(self) -> int | None:
+        """Return the job that has been reserved for longest, among those with times."""
+        return next(self._by_start.starting_at(0)) & UNSET if self._ranks else None
+
+    def add_dead(self, head: bytes, job: int) -> None:
+        """Index a failed job by its packed key."""
+        self._dead_keys.add(_rank_dead(head, job))
+
+    def remove_dead(self, head: bytes, job: int) -> None:
+        """Undo `add_dead`."""
+        self._dead_keys.remove(_rank_dead(head, job))
+
+    def find_dead(self, head: bytes) -> int | None:
+        """Return the latest failed job with a packed key."""
+        lowest = _rank_dead(head, UNSET)
+        rank = next(self._dead_keys.starting_at(lowest), b"")
+        if rank[:-NUMBER_BYTES] != lowest[:-NUMBER_BYTES]:
+            return None
+        return UNSET - NumberTable.unpack(rank[-NUMBER_BYTES:])
+
+
+def _rank_dead(head: bytes, job: int) -> bytes:
+    """Sort by key and then by falling ID. The digest keeps a long key from being held twice."""
+    return sha256(head).digest() + NumberTable.pack(UNSET - job)

@@ -1,0 +1,134 @@
+"""What a `Queue` stores about each job besides its value and key, and how long a job pauses.
+
+A row is a fixed part, then the times if its flags say so, and then the last error. Times are in
+seconds since the epoch, and are 0 for what has happened below level 6, whose rows have none.
+"""
+
+from collections.abc import Callable
+from functools import partial
+from hashlib import sha256
+from operator import itemgetter
+from struct import Struct, calcsize
+from typing import Final, NamedTuple, Self
+
+from unisono.store import limits
+from unisono.store.state.tables import NUMBER_BYTES
+from unisono.store.wire.calls import JOB_STATES
+
+READY, DELAYED, RESERVED, FAILED, BLOCKED = range(len(JOB_STATES))
+WAITING: Final = READY, DELAYED, BLOCKED
+TIMES_LEVEL: Final = 6
+PAUSE_MS_MIN: Final = 1_000
+_LAYOUT: Final = Struct("<BBIQQQIIBBQQ")
+ROW_BYTES: Final = _LAYOUT.size
+_TIMES: Final = Struct("<QQ")
+_RUNNING, _PUT_WHEN_DUE, _HAS_TIMES = 1, 2, 4
+"""The flags of a row. The second spares most jobs of a backlog the room for their times."""
+_PLACE_AT: Final = NUMBER_BYTES + calcsize("<BBIQQ")
+get_lane_and_place: Final = itemgetter(
+    NUMBER_BYTES, NUMBER_BYTES + 1, slice(_PLACE_AT, _PLACE_AT + NUMBER_BYTES)
+)
+"""Return the state, the priority and the encoded place in an entry of the table of rows."""
+
+
+class Row(NamedTuple):
+    """The state of a job."""
+
+    state: int
+    priority: int
+    attempts: int
+    backoff_ms: int
+    due_at: int
+    """When its first attempt was due. Like the other times, it is for monitoring only."""
+    place: int = 0
+    """Its place, unless that is its ID. It is an ID that no job of the queue has or gets."""
+    attempt: int = 0
+    """The number of attempts that have begun."""
+    interruptions: int = 0
+    crashes: int = 0
+    """The interruptions while it was running, which are the only ones that it may have caused."""
+    is_running: bool = False
+    """Whether its consumer is known to work on it, as opposed to holding it for later."""
+    lease: int = 0
+    ticket: int = 0
+    error: bytes = b""
+    created_at: int = 0
+    started_at: int = 0
+    """When its latest attempt began."""
+
+    @classmethod
+    def decode(cls, data: bytes) -> Self:
+        """Return the row that `encode` has encoded."""
+        *fields, flags, lease, ticket = _LAYOUT.unpack_from(data)
+        if flags & _HAS_TIMES:
+            rest = data[ROW_BYTES + _TIMES.size :], *_TIMES.unpack_from(data, ROW_BYTES)
+        else:
+            rest = data[ROW_BYTES:], fields[4] if flags & _PUT_WHEN_DUE else 0, 0
+        return tuple.__new__(cls, (*fields, bool(flags & _RUNNING), lease, ticket, *rest))
+
+    def encode(self) -> bytes:
+        """Return the row as it is stored."""
+        pack, rest = self.prepare()
+        return pack(self.ticket) + rest
+
+    def prepare(self) -> tuple[Callable[[int], bytes], bytes]:
+        """Return the encoder of the fixed part, which takes the ticket, and the rest of the row."""
+        flags, rest = _RUNNING * self.is_running, self.error
+        if self.started_at or self.created_at not in (0, self.due_at):
+            flags, rest = flags | _HAS_TIMES, _TIMES.pack(self.created_at, self.started_at) + rest
+        elif self.created_at:
+            flags |= _PUT_WHEN_DUE
+        return partial(_LAYOUT.pack, *self[:9], flags, self.lease), rest
+
+    def ready(self) -> Self:
+        """Return this row as it is when the job can be reserved."""
+        return self._replace(state=READY, is_running=False, lease=0, ticket=0)
+
+    def reserved(self, lease: int, is_running: bool, now: int) -> "Row":
+        """Return this row as it is in the job's next attempt, except for the ticket."""
+        progress = self.attempt + 1, self.interruptions, self.crashes, is_running
+        return Row(RESERVED, *self[1:6], *progress, lease, 0, self.error, self.created_at, now)
+
+    @property
+    def is_last_attempt(self) -> bool:
+        """Whether a failure of the current attempt makes the job a dead letter."""
+        return self.attempt - self.interruptions >= self.attempts
+
+    def find_pause_ms(self, job: int) -> int:
+        """Return the back-off after the current attempt.
+
+        Up to a quarter is left out, or jobs that have failed together would overload a service
+        together each time. Members of 0.6.0 have no such jitter, so an attempt without times gets
+        none.
+        """
+        pause_ms = back_off(self.backoff_ms, self.attempt - self.interruptions)
+        jitter_ms = hash_job(self.attempt, job) % (pause_ms // 4 + 1) if self.started_at else 0
+        return pause_ms - jitter_ms
+
+    def find_interruption_pause_ms(self, job: int) -> int:
+        """Return the back-off that keeps a job from killing one process after another.
+
+        It grows only for a job that was running: one that is held for later, perhaps for days, sees
+        many unrelated deaths. It has "equal jitter" (Brooker, Exponential Backoff and Jitter,
+        2015), or the jobs beside the culprit would return and die with it each time.
+        """
+        number = self.crashes - limits.JOB_PROMPT_RETURNS_MAX if self.is_running else 1
+        half = back_off(PAUSE_MS_MIN, max(number, 1)) // 2
+        return half + hash_job(self.interruptions, job) % half
+
+
+def read_ticket(data: bytes) -> int:
+    """Return the ticket in an encoded row."""
+    ticket: int = _LAYOUT.unpack_from(data)[-1]
+    return ticket
+
+
+def back_off(first_ms: int, number: int) -> int:
+    """Return the pause after a number of failures, without jitter."""
+    doubled = first_ms << min(number - 1, 32)
+    return max(first_ms, min(doubled, limits.JOB_BACKOFF_SECONDS_MAX * 1000))
+
+
+def hash_job(salt: int, job: int) -> int:
+    """Return a number that looks random, and is the same on every member."""
+    return int.from_bytes(sha256(b"%d %d" % (job, salt)).digest())

@@ -1,0 +1,343 @@
+"""How a `Queue` stores its jobs, moves one between states, and answers queries about them.
+
+A job may have a *key*, which it holds while it is ready, delayed or reserved. No other job can then
+be added with that key, except for one *successor*, which is blocked until the holder is gone. Only
+a reserved job has one, and is deleted in its favour when that reservation ends. A failed job keeps
+its key without holding it, so that a retry can check it.
+
+Changes of the indexes have undo records here, because a transaction rehearses its commands.
+"""
+
+from collections.abc import Callable, Iterator
+from heapq import merge
+from itertools import groupby, islice
+from math import ceil
+from typing import Final
+
+from unisono._base.errors import UsageError
+from unisono.store import limits
+from unisono.store.state.commands import ObjectState, Ts, clock_query, query
+from unisono.store.state.job_indexes import JobCounts, JobIndexes, RunningJob
+from unisono.store.state.job_rows import (
+    BLOCKED,
+    DELAYED,
+    FAILED,
+    READY,
+    RESERVED,
+    WAITING,
+    Row,
+    get_lane_and_place,
+)
+from unisono.store.state.leases import LeaseTable
+from unisono.store.state.tables import NUMBER_BYTES, KeyTable, NumberTable
+from unisono.store.state.timers import DUE, TIMER_COLUMNS, Timers
+from unisono.store.wire.calls import JOB_STATES, JobHolder, JobPage, JobRecord, QueueCalls, as_row
+from unisono.store.wire.keys import StoredKey, decode_key_for_display, validate_key, validate_number
+from unisono.store.wire.values import decode_for_display
+
+JOB_OVERHEAD_BYTES: Final = 40
+"""The approximate memory that a job occupies in the indexes."""
+_MOVED_JOB_BYTES: Final = 100
+
+
+def find_holder(leases: LeaseTable, lease: int) -> JobHolder:
+    """Return the process that has reserved jobs with a lease, which may just have ended."""
+    owner = leases.find(lease) or leases.ending[lease]
+    return JobHolder(owner.identity, owner.host, owner.process[1])
+
+
+class JobTable(ObjectState):
+    """The jobs of a `Queue`, and its queries. The values are encoded."""
+
+    __slots__ = ("indexes",)
+    kind = QueueCalls.kind
+    timers: Timers[int]
+    failures = 0
+    """The number of failed attempts. It enters the image with the first, which is at level 6."""
+
+    def __init__(self, leases: LeaseTable, floor: int) -> None:
+        super().__init__(leases, floor)
+        self._items = NumberTable(self._journal)
+        self._rows = NumberTable(self._journal, TIMER_COLUMNS, ranked=(DUE,))
+        self._keys = NumberTable(self._journal)
+        """The packed key of each job that has one. An empty table adds nothing to an image."""
+        self._key_holders = KeyTable(self._journal)
+        """The packed ID of the job that holds each key, and then that of any successor."""
+        self.timers = Timers(self._journal, floor, self._rows)
+        self._parts = (self.timers,)
+        self.last_id = 0
+        self._jobs_max: int | None = None
+        self._bytes_max: int | None = None
+        self.indexes = JobIndexes()
+
+    def measure(self) -> int:
+        """Return the approximate memory of the jobs and their timers."""
+        size = self._items.memory_bytes + self._rows.memory_bytes
+        size += self._keys.memory_bytes + self._key_holders.memory_bytes
+        size += _MOVED_JOB_BYTES * len(self.indexes.moved)
+        return size + JOB_OVERHEAD_BYTES * len(self._items) + self.timers.measure()
+
+    def check_invariants(self) -> None:
+        """Assert that the size, the indexes and the timers agree with the rows."""
+        for part in self._items, self._rows, self._keys, self._key_holders, self.timers:
+            part.check_invariants()
+        rows, indexes = {job: self._row(job) for job in self._rows}, self.indexes
+        for state in range(len(JOB_STATES)):
+            expected = {job for job, row in rows.items() if row.state == state}
+            jobs = {*indexes.list_jobs(state)}
+            assert jobs == expected, "a job would be lost, or have two consumers"
+            assert indexes.counts[state] == len(expected), "monitoring would misreport the backlog"
+        held = {job: (x.lease, x.ticket) for job, x in rows.items() if x.state == RESERVED}
+        tickets = indexes.tickets.items()
+        assert held == {job: (lease, n) for lease, own in tickets for n, job in own.items()}, (
+            "a reservation would outlive its lease"
+        )
+        for job in indexes.list_jobs(DELAYED):
+            assert self.timers.find(job), "a delayed job would never become ready"
+        assert rows.keys() >= self._keys.keys(), "the key of a deleted job would use memory forever"
+        self._check_keys(rows)
+        starts = [(x.started_at, job) for job, x in rows.items() if job in held and x.started_at]
+        assert indexes.find_oldest() == min(starts, default=(0, None))[1], (
+            "monitoring would miss a job that is stuck"
+        )
+
+    def _check_keys(self, rows: dict[int, Row]) -> None:
+        keys = {job: self._key(job) for job in self._keys}
+        live = {job: key for job, key in keys.items() if rows[job].state != FAILED}
+        lines = {key: self._list_holders(key) for key in self._key_holders}
+        assert live == {job: key for key, line in lines.items() for job in line}, (
+            "two jobs would share a key, or a key would never be free again"
+        )
+        blocked = {line[1] for line in lines.values() if line[1:] and rows[line[0]].lease}
+        assert blocked == {*self.indexes.list_jobs(BLOCKED)}, "a successor would wait forever"
+        dead = {key: job for job, key in keys.items() if job not in live}
+        for key in keys.values():
+            found = self.indexes.find_dead(KeyTable.pack(key))
+            assert found == dead.get(key), "a dead letter could not be found by its key"
+
+    def find_last_number(self) -> int:
+        """Return the highest serial number of a timer. The catalog remembers the last job."""
+        return self.timers.serial
+
+    def index_loaded(self, attribute: str, entries: list[bytes]) -> None:
+        """Index rows that have been loaded from an image."""
+        for (state, priority, place), run in groupby(
+            entries if attribute == "_rows" else (), get_lane_and_place
+        ):
+            jobs = [*map(NumberTable.unpack, run)]
+            if state == RESERVED or any(place):
+                for job in jobs:
+                    self.indexes.add(job, self._row(job))
+            else:
+                self.indexes.add_many(state, priority, jobs)
+        if attribute == "_keys" and self.indexes.counts[FAILED]:
+            for job, entry in zip(map(NumberTable.unpack, entries), entries, strict=True):
+                if self._rows[job][0] == FAILED:
+                    self.indexes.add_dead(entry[NUMBER_BYTES:], job)
+
+    def describe(self, clock_ms: float, job: int) -> JobRecord:
+        """Return all that is known about a job."""
+        row, timer = self._row(job), self.timers.find(job)
+        return JobRecord(
+            job,
+            self._items[job],
+            row.attempt,
+            row.error.decode(errors="ignore"),
+            row.is_last_attempt,
+            JOB_STATES[row.state],
+            self._key(job) if job in self._keys else None,
+            row.priority,
+            row.attempts,
+            row.backoff_ms,
+            row.interruptions,
+            row.crashes,
+            row.created_at,
+            row.due_at,
+            row.started_at,
+            None if timer is None else ceil(timer.remaining_ms(clock_ms)),
+            as_row(find_holder(self.leases.table, row.lease)) if row.lease else None,
+            self._find_successor(job) if row.lease else None,
+        )
+
+    def summarize(self) -> JobCounts:
+        """Count the jobs, without visiting them."""
+        ready, delayed, reserved, dead, blocked = self.indexes.counts
+        lanes = self.indexes.list_lanes(READY) if ready else ()
+        times = [self._row(self.indexes.find_job(next(lane))).due_at for lane in lanes]
+        due_at, oldest = min(times, default=None), None
+        if job := self.indexes.find_oldest():
+            row = self._row(job)
+            oldest = RunningJob(row.started_at, job, row.lease)
+        return JobCounts(ready, delayed + blocked, reserved, dead, due_at, self.failures, oldest)
+
+    def export(self) -> Iterator[dict[str, object]]:
+        """Return the ID, state, attempt, last error, value, and any key and holder of each job."""
+        for job in (self.describe(0, each) for each in self._items):
+            record = {
+                "id": job.id,
+                "state": job.state,
+                "attempt": job.attempt,
+                "error": job.error or None,
+                "value": decode_for_display(job.value),
+            }
+            if job.key is not None:
+                record["key"] = decode_key_for_display(job.key)
+            if job.holder is not None:
+                record |= JobHolder(*job.holder)._asdict() | {"started_at": job.started_at or None}
+            yield record
+
+    def _row(self, job: int) -> Row:
+        return Row.decode(self._rows[job])
+
+    # -- keys --------------------------------------------------------------------------------------
+
+    def _key(self, job: int) -> StoredKey:
+        return KeyTable.unpack(self._keys[job])
+
+    def _list_holders(self, key: StoredKey) -> list[int]:
+        """Return the job that holds a key and its successor, as far as they exist."""
+        data = self._key_holders.read(key) or b""
+        return [NumberTable.unpack(data[at:]) for at in range(0, len(data), NUMBER_BYTES)]
+
+    def _find_successor(self, job: int) -> int | None:
+        """Return the successor of a reserved job."""
+        line = self._list_holders(self._key(job)) if job in self._keys else []
+        return line[1] if len(line) > 1 else None
+
+    def _hold_key(self, job: int, key: StoredKey) -> None:
+        """Make a job the holder of its key, or else the holder's successor."""
+        self._key_holders[key] = (self._key_holders.read(key) or b"") + NumberTable.pack(job)
+
+    def _free_key(self, job: int, key: StoredKey) -> None:
+        """Undo `_hold_key`, and let any successor begin once its own delay has passed."""
+        others = [each for each in self._list_holders(key) if each != job]
+        if not others:
+            del self._key_holders[key]
+            return
+        (heir,) = others
+        self._key_holders[key] = NumberTable.pack(heir)
+        if (row := self._row(heir)).state == BLOCKED:
+            self._reindex(self.indexes.remove, self.indexes.add, heir, row)
+            self._store(heir, row._replace(state=DELAYED if self.timers.find(heir) else READY))
+
+    def _move_key(self, job: int, old_state: int, new_state: int | None) -> None:
+        """Let a job hold its key, if any, only until it fails or is deleted (state None)."""
+        if (head := self._keys.read(job)) is None:
+            return
+        if old_state == FAILED:
+            self._reindex(self.indexes.remove_dead, self.indexes.add_dead, head, job)
+        elif new_state in (FAILED, None):
+            self._free_key(job, KeyTable.unpack(head))
+        if new_state is None:
+            del self._keys[job]
+        elif new_state == FAILED:
+            self._reindex(self.indexes.add_dead, self.indexes.remove_dead, head, job)
+        elif old_state == FAILED:
+            self._hold_key(job, KeyTable.unpack(head))
+
+    # -- changes -----------------------------------------------------------------------------------
+
+    def append(self, values: list[bytes], row: Row) -> list[int]:
+        """Add jobs that have the same row, and return their IDs, which rise across restores."""
+        first = max(self.last_id, self._context.last_job, self._context.token_base) + 1
+        jobs = [*range(first, first + len(values))]
+        self._items.extend(jobs, values)
+        self._rows.extend(jobs, [row.encode()] * len(jobs))
+        self.last_id = first + len(jobs) - 1
+        indexes = self.indexes
+        if row.place:
+            self._reindex(indexes.add, indexes.remove, first, row)
+        else:
+            self._reindex(indexes.add_many, indexes.remove_many, row.state, row.priority, jobs)
+        return jobs
+
+    def _store(self, job: int, row: Row) -> None:
+        self._rows[job] = row.encode()
+        self._reindex(self.indexes.add, self.indexes.remove, job, row)
+
+    def _reindex(
+        self, change: Callable[[*Ts], None], undo: Callable[[*Ts], None], *arguments: *Ts
+    ) -> None:
+        self._journal.undo.append((undo, *arguments))
+        change(*arguments)
+
+    def _move(self, job: int, old: Row, new: Row | None, timer_ms: int | None = None) -> None:
+        """Replace a job's row and timer. Without a new row, delete the job."""
+        self._reindex(self.indexes.remove, self.indexes.add, job, old)
+        if old.lease:
+            self.leases.detach(old.lease)
+        self.timers.set(job, timer_ms, self._context.token_base)
+        self._move_key(job, old.state, None if new is None else new.state)
+        if new is None:
+            del self._items[job], self._rows[job]
+        else:
+            self._store(job, new)
+
+    # -- queries -----------------------------------------------------------------------------------
+
+    @query(QueueCalls.count)
+    def count(self, reserved: bool = True) -> int:
+        """Return the number of jobs that have not failed, with or without the reserved ones."""
+        counts = self.indexes.counts
+        return len(self._items) - counts[FAILED] - (0 if reserved else counts[RESERVED])
+
+    @query(QueueCalls.value)
+    def value(self, lease: int, ticket: int) -> bytes | None:
+        """Return the value of a reserved job, or None if the reservation has ended."""
+        validate_number("lease", lease, 0)
+        validate_number("ticket", ticket, 0)
+        job = self.indexes.tickets.get(lease, {}).get(ticket)
+        return None if job is None else self._items[job]
+
+    @clock_query(QueueCalls.get)
+    def get(self, clock_ms: float, job: int | None, key: StoredKey | None) -> JobRecord | None:
+        """Return a job by its ID or its key, if there is one."""
+        found = self._find_jobs(job, key)
+        return as_row(self.describe(clock_ms, found[0])) if found else None
+
+    def _find_jobs(self, job: int | None, key: StoredKey | None) -> list[int]:
+        """Return the job with an ID, or those that hold a key, or else its latest dead letter."""
+        if key is None:
+            validate_number("the job's ID", job, 0)
+            return [job] if job is not None and job in self._rows else []
+        validate_key(key)
+        dead = self.indexes.find_dead(KeyTable.pack(key))
+        return self._list_holders(key) or ([dead] if dead else [])
+
+    @clock_query(QueueCalls.list_)
+    def list_page(self, clock_ms: float, start: int, state: str | None) -> JobPage:
+        """Return some jobs of one state, or of all by ID, and the `start` of the next page."""
+        if state is None:
+            validate_number("start", start, 0)
+            return self._fill_page(clock_ms, self._rows.starting_at(start))
+        if state not in JOB_STATES:
+            raise UsageError(f"the state must be one of {', '.join(JOB_STATES)}, got {state!r:.40}")
+        return self._read_page(clock_ms, start, JOB_STATES.index(state))
+
+    @clock_query(QueueCalls.waiting)
+    def waiting(self, clock_ms: float, start: int) -> JobPage:
+        """Return some jobs that wait for an attempt, and the `start` of the next page or None."""
+        return self._read_page(clock_ms, start, *WAITING)
+
+    @clock_query(QueueCalls.reserved)
+    def reserved(self, clock_ms: float, start: int) -> JobPage:
+        """Return some reserved jobs, and the `start` of the next page or None."""
+        return self._read_page(clock_ms, start, RESERVED)
+
+    @clock_query(QueueCalls.failed)
+    def failed(self, clock_ms: float, start: int) -> JobPage:
+        """Return some failed jobs, and the `start` of the next page or None."""
+        return self._read_page(clock_ms, start, FAILED)
+
+    def _read_page(self, clock_ms: float, start: int, *states: int) -> JobPage:
+        validate_number("start", start, 0)
+        lanes = [lane for state in states for lane in self.indexes.list_lanes(state, start)]
+        return self._fill_page(clock_ms, merge(*lanes))
+
+    def _fill_page(self, clock_ms: float, entries: Iterator[int]) -> JobPage:
+        records, size = list[JobRecord](), 0
+        for job in map(self.indexes.find_job, islice(entries, limits.JOB_PAGE_ROWS)):
+            records.append(as_row(record := self.describe(clock_ms, job)))
+            if (size := size + len(record.value) + len(record.key or "")) >= limits.JOB_PAGE_BYTES:
+                break
+        return as_row((records, next(entries, None)))
