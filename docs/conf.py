@@ -95,7 +95,20 @@ def _hide_private_keyword(*arguments: Any) -> tuple[str | None, str | None]:
     return signature and re.sub(r", _\w+: [^,]+\)$", ")", signature), result
 
 
+def _add_toctrees(_app: Any, name: str, source: list[str]) -> None:
+    """Derive the site's navigation from the indexes, whose plain links also work on a forge."""
+    if Path(name).name != "index":
+        return
+    for section in re.split(r"(?m)^(?=## )", source[0]):
+        if rows := re.findall(r"(?m)^\| \[([^]]+)\]\(([\w/-]+)\.md\) \|", section):
+            heading = re.match(r"## (.*)", section)
+            options = [":hidden:", *([f":caption: {heading[1]}"] if heading else [])]
+            entries = [f"{title} <{page}>" for title, page in rows]
+            source[0] += "\n".join(["\n```{toctree}", *options, "", *entries, "```\n"])
+
+
 def setup(app: Any) -> None:
     """Register the hooks above with Sphinx."""
     app.connect("autodoc-process-signature", _hide_private_keyword)
     app.connect("doctree-read", _qualify_types)
+    app.connect("source-read", _add_toctrees)

@@ -14,8 +14,8 @@ ROOT = Path(__file__).resolve().parents[2]
 @pytest.mark.slow
 def test_examples_work(tmp_path: Path) -> None:
     blocks = re.findall(r"(?s)```\w+\n(.*?)```", (ROOT / "README.md").read_text())
-    start, corosync, store, program, _settings = blocks
-    session = f"{start}{corosync}{store}$ python example.py\n"
+    start, store, program, corosync = blocks
+    session = f"{start}{store}$ python example.py\n{corosync}"
     lines = re.findall(r"(?m)^\$ (?!make )(?:sudo )?(.*)", session)
     script = "\n".join(["trap 'kill %1; wait' EXIT", *lines]).replace("/etc/corosync/", "")
     (tmp_path / ".venv").symlink_to(sys.prefix)
@@ -31,10 +31,3 @@ def test_examples_work(tmp_path: Path) -> None:
     assert "green\ngreen\n" in output
     assert re.search(r"Quorate: +Yes", output)
     assert "transport knet" in output
-
-
-def test_settings_are_those_that_pretalx_runs_with() -> None:
-    settings = re.findall(r"(?s)```python\n(.*?)```", (ROOT / "README.md").read_text())[-1]
-    tried = (ROOT / "tests/contrib/pretalx_trial/unisono_settings.py").read_text()
-    for line in settings.splitlines():
-        assert line.removeprefix("CACHES = {").removesuffix("}") in tried

@@ -83,6 +83,22 @@ def test_link_check_finds_missing_files_and_headings(tmp_path: Path) -> None:
     assert list(broken_links(page)) == ["#other", "missing.md"]
 
 
+def linked_pages(page: Path) -> set[Path]:
+    """Return the Markdown pages that a reader reaches with one click, without a built site."""
+    names = re.findall(r"\]\(([^):#\s]+\.md)[)#]", read_prose(page))
+    return {(page.parent / name).resolve() for name in names}
+
+
+def test_every_page_is_two_clicks_from_the_readme() -> None:
+    """Decisions have an index of their own, which takes a third click."""
+    docs = ROOT / "docs"
+    pages = {path for path in repository_files() if path.suffix == ".md" and docs in path.parents}
+    decisions = {page for page in pages if page.match("decisions/0*")}
+    assert docs / "index.md" in linked_pages(ROOT / "README.md")
+    assert pages - decisions - linked_pages(docs / "index.md") == {docs / "index.md"}
+    assert decisions == linked_pages(docs / "decisions" / "index.md")
+
+
 def test_every_guarantee_links_to_an_existing_test() -> None:
     page = ROOT / "docs" / "reference" / "guarantees.md"
     guarantees = re.findall(r"(?m)^\* .*(?:\n  .*)*", page.read_text())

@@ -4,7 +4,7 @@ The store, AIS, fencing and `replicate` each wrap their connection in a host. It
 its name, the size of the cluster, the ring's timeouts, its quorum and its keys. It also hides the
 difference between the two IPC protocols. Over the stream protocol, unisonod has a status and
 reports quorum with each view. Over libqb, which is all that Corosync speaks, the settings come from
-CMAP and the quorum from a separate service. See decision 39.
+CMAP and the quorum from a separate service. See docs/explanation/replication.md.
 """
 
 from __future__ import annotations
