@@ -30,8 +30,7 @@ and a later release may add codes and fields.
 | `unisono ais status` | `ais.conditions.reasons`, `ais.conditions.warnings` |
 | `unisono doctor` | The `code` of each finding that comes from one of these or concerns fencing; all have a `cause` |
 
-The first reason is the cause. A field `cause` holds a further such object. Release
-0.6.0 sends only texts, so its conditions have no fields, and most have the code `other`.
+The first reason is the cause. A field `cause` holds a further such object.
 
 | Code | Text, with its fields |
 |---|---|

@@ -90,13 +90,11 @@ def figure(results: Results) -> str:
 
 def summary(results: Results) -> str:
     """Return the totals as a Markdown table, and the conditions of the run."""
-    lines = ["| Total | Unisono | Corosync | Target |", "|---|--:|--:|---|"]
+    lines = ["| Total | Unisono | Corosync |", "|---|--:|--:|"]
     for name in results["unisono"]:
-        title, ratio_max = TARGETS[name]
-        target = f"At most {ratio_max:.0%} of Corosync's" if ratio_max else "0"
-        target += ": **missed**" if name in results["missed_targets"] else ": met"
+        title, _ = TARGETS[name]
         ours, theirs = (round(results[daemon][name], 1) for daemon in ("unisono", "corosync"))
-        lines.append(f"| {title} | {ours:,g} | {theirs:,g} | {target} |")
+        lines.append(f"| {title} | {ours:,g} | {theirs:,g} |")
     rows = results["schedules"]
     lines += [
         "",

@@ -93,7 +93,7 @@ def test_address_moves_when_its_node_loses_power() -> None:
                 host.path(f"/root/{name}").write_bytes(content)
             host.check(f"{FRESH_HOST}mkdir /run/www; echo {host.name} >/run/www/name; {SERVE_NAME}")
         follow(packages, hosts)
-        hosts["one"].path(FILE).write_text(PAGE.with_name("three-nodes.conf").read_text())
+        hosts["one"].path(FILE).write_text(configure.split("```text\n")[1].partition("```")[0])
         for section in (configure, start, add):
             follow(section, hosts)
         wait_for_output(hosts["two"], FETCH_NAME, "three")

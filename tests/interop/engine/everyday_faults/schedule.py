@@ -4,6 +4,20 @@ Times are seconds from the start of the schedule. An interruption is either *bri
 token timeout, or *long*, well above the time that it takes to remove a node. In between, keeping
 the node and removing it are both right, so a comparison would only measure luck. A delay does
 come close to the token timeout, but only the other nodes are judged.
+
+These seeds find known faults in older daemons, which `--with daemon=FILE` selects. A change to the
+generator may change what they mean. In dd8eaf24:
+
+* 123, 244: mild loss costs a node, in most runs.
+* 2: all nodes lose quorum after they were paused together, and bulk traffic costs a node.
+* 77: a node whose port flaps stays without quorum while the port works.
+* 164: with `wait_for_all` and a node in repair, a brief outage ends quorum for good.
+
+In a4034880:
+
+* 1000000112: the second of two clean stops goes unnoticed for a token timeout.
+* 1000000192: a stuck client holds up a sender, and a narrow path ejects a healthy node.
+* 1000000592: a healthy node loses quorum when another stops after a slow node was removed.
 """
 
 from collections.abc import Iterator
