@@ -156,6 +156,18 @@ def test_tracker_sees_change_of_provided_key() -> None:
     assert notifications(client) == ["modify> my.value = 6"]
 
 
+def test_request_for_one_key_visits_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    bus = cluster(1)
+    client = MapClient(bus)
+    client.track(b"t.")
+    monkeypatch.delattr(type(bus.nodes[NodeId(1)].engine.cmap), "read")
+    assert client.put(b"t.a", ValueType.UINT8, 1) == CsError.OK
+    assert client.put(b"t.a", ValueType.UINT8, 2) == CsError.OK
+    assert cmap.decode_get_reply(client.get(cmap.encode_get(b"t.a", 1))).value == b"\x02"
+    assert client.delete(b"t.a") == CsError.OK
+    assert [change.event for _, change in client.changes] == [Track.ADD, Track.MODIFY, Track.DELETE]
+
+
 def test_trackers_are_removed_on_disconnect() -> None:
     bus = cluster(1)
     one, other = MapClient(bus), MapClient(bus)

@@ -10,6 +10,7 @@ its exec/main.c.
 """
 
 from collections import Counter
+from itertools import chain
 from json import dumps
 from typing import Final
 
@@ -135,23 +136,36 @@ class Cmap(ConfigVersion):
         """
         if map_id is Map.STATS:
             return self.statistics.read(prefix)
-        keys = self.context.settings.keys.items()
-        result: dict[str, Value] = {
-            name: (key.kind, key.value) for name, key in keys if name.startswith(prefix)
+        computed = self._compute(prefix)
+        names = chain(self.context.settings.keys, computed, self._written.values)
+        found = ((name, self._merge(name, computed)) for name in names if name.startswith(prefix))
+        return {name: value for name, value in found if value is not None}
+
+    def get(self, map_id: Map, name: str) -> Value | None:
+        """Return the value of one key, without visiting the configured and written ones."""
+        if map_id is Map.STATS:
+            return self.statistics.read(name).get(name)
+        return self._merge(name, self._compute(name))
+
+    def _compute(self, prefix: str) -> dict[str, Value]:
+        """Return the computed keys that start with `prefix`, and possibly others."""
+        return {
+            name: (kind, value)
+            for start, provider in self._providers.items()
+            if start.startswith(prefix) or prefix.startswith(start)
+            for name, kind, value in provider()
         }
-        for provider_prefix, provider in self._providers.items():
-            if provider_prefix.startswith(prefix) or prefix.startswith(provider_prefix):
-                for name, kind, value in provider():
-                    if name.startswith(prefix):
-                        result[name] = kind, value
-        written = self._written.values.items()
-        result |= {name: value for name, value in written if name.startswith(prefix)}
-        for name in self._written.deleted & result.keys():
-            del result[name]
-        return result
+
+    def _merge(self, name: str, computed: dict[str, Value]) -> Value | None:
+        """Return a key's value from the source that takes precedence."""
+        if name in self._written.deleted:
+            return None
+        key = self.context.settings.keys.get(name)
+        configured = None if key is None else (key.kind, key.value)
+        return self._written.values.get(name) or computed.get(name) or configured
 
     def _key(self, name: str) -> float | str | bytes | None:
-        result = self.read(Map.ICMAP, name).get(name)
+        result = self.get(Map.ICMAP, name)
         return None if result is None else result[1]
 
     def disconnected(self, connection: CmapClient) -> None:
@@ -212,7 +226,7 @@ class Cmap(ConfigVersion):
         error: CsError | None = CsError.NOT_EXIST
         if client.map is Map.STATS:
             error = CsError.ACCESS
-        elif name in self.read(Map.ICMAP, name):
+        elif self.get(Map.ICMAP, name):
             error = self._write(client, name, None, Response.DELETE)
         return None if error is None else encode_status(Response.DELETE, error)
 
@@ -224,7 +238,7 @@ class Cmap(ConfigVersion):
         name = key.decode("ascii", "replace")
         if client.map is Map.STATS:
             return encode_status(Response.ADJUST_INT, CsError.ACCESS)
-        kind, value = self.read(Map.ICMAP, name).get(name, (None, 0))
+        kind, value = self.get(Map.ICMAP, name) or (None, 0)
         if kind is None:
             return encode_status(Response.ADJUST_INT, CsError.NOT_EXIST)
         if not isinstance(value, int):
@@ -273,7 +287,8 @@ class Cmap(ConfigVersion):
             return error
         if name.startswith(_UIDGID_PREFIX):
             self._update_access()
-        self._trackers.notify_changes()
+        if self._trackers:
+            self._trackers.notify_change(name, self.get(Map.ICMAP, name))
         return CsError.OK
 
     def _finish_write(self, client: CmapClient, response: Response, error: CsError) -> None:
@@ -338,7 +353,7 @@ class Cmap(ConfigVersion):
         except ipc.NameTooLong:
             return ipc.encode_get_failure(CsError.NAME_TOO_LONG)
         name = key.decode("ascii", "replace")
-        result = self.read(client.map, name).get(name)
+        result = self.get(client.map, name)
         if result is None:
             return ipc.encode_get_failure(CsError.NOT_EXIST)
         kind, value = result[0], ipc.encode_value(*result)

@@ -503,12 +503,6 @@ class Tracker(NamedTuple):
     token: int
     """An opaque value that is returned to the client in each event."""
 
-    def matches(self, name: str, event: Track) -> bool:
-        """Return True if this tracker subscribes to `event` on the key `name`."""
-        if not self.flags & event:
-            return False
-        return name.startswith(self.name) if self.flags & Track.PREFIX else name == self.name
-
 
 class Trackers:
     """The trackers registered on one map.
@@ -520,11 +514,12 @@ class Trackers:
     the newest first among equals. See icmap_notify and icmap_track_add in Corosync's exec/icmap.c.
     """
 
-    __slots__ = ("_by_client", "_by_handle", "_handles", "_per_user", "_read", "_snapshot")
-
     def __init__(self, read: MapReader) -> None:
         self._read = read
         self._by_handle: dict[int, Tracker] = {}
+        self._exact: dict[str, dict[int, Tracker]] = {}
+        """The trackers of each key, by handle. `_prefixes` has those of each prefix."""
+        self._prefixes: dict[str, dict[int, Tracker]] = {}
         self._by_client: dict[CmapClient, dict[Tracker, int]] = {}
         self._per_user = Counter[int]()
         self._handles = count(1)
@@ -559,6 +554,7 @@ class Trackers:
             self._snapshot = self._values()
         own[tracker] = handle = next(self._handles)
         self._by_handle[handle] = tracker
+        self._index_of(tracker).setdefault(tracker.name, {})[handle] = tracker
         self._per_user[tracker.client.credentials.uid] += 1
         return handle
 
@@ -569,6 +565,9 @@ class Trackers:
             del (own := self._by_client[tracker.client])[tracker]
             if not own:
                 del self._by_client[tracker.client]
+            del (index := self._index_of(tracker))[tracker.name][handle]
+            if not index[tracker.name]:
+                del index[tracker.name]
         return tracker
 
     def notify_changes(self, kinds: Track = _ALL_CHANGES) -> None:
@@ -577,26 +576,35 @@ class Trackers:
             return
         previous, current = self._snapshot, self._values()
         self._snapshot = current
-        exact: dict[str, list[Tracker]] = {}
-        prefixes: list[Tracker] = []
-        for handle in sorted(self._by_handle, key=self._rank):
-            tracker = self._by_handle[handle]
-            group = prefixes if tracker.flags & Track.PREFIX else exact.setdefault(tracker.name, [])
-            group.append(tracker)
         for change in _changes(previous, current):
-            name = change.key.decode()
-            if not change.event & kinds:
-                current[name] = previous[name]
-                continue
-            for tracker in (*exact.get(name, ()), *prefixes):
-                if tracker.matches(name, change.event):
-                    event = encode_notify(tracker.token, change)
-                    tracker.client.service.context.notify(tracker.client.client, event)
+            if change.event & kinds:
+                self._notify(change)
+            else:
+                current[change.key.decode()] = previous[change.key.decode()]
 
-    def _rank(self, handle: int) -> tuple[int, int]:
-        """Return the sort key that determines the notification order."""
-        tracker = self._by_handle[handle]
-        return -len(tracker.name), -handle
+    def notify_change(self, name: str, value: Value | None) -> None:
+        """Send an event if `value`, which is None for a deleted key, is new. Compare no others."""
+        previous = {name: self._snapshot.pop(name)} if name in self._snapshot else {}
+        current = {name: (value[0], encode_value(*value))} if value else {}
+        self._snapshot |= current
+        for change in _changes(previous, current):
+            self._notify(change)
+
+    def _notify(self, change: Change) -> None:
+        name = change.key.decode()
+        for tracker in self._find(name):
+            if tracker.flags & change.event:
+                event = encode_notify(tracker.token, change)
+                tracker.client.service.context.notify(tracker.client.client, event)
+
+    def _find(self, name: str) -> Iterator[Tracker]:
+        """Yield the trackers of a key, in the order in which they are notified."""
+        yield from reversed(self._exact.get(name, {}).values())
+        for prefix in sorted(filter(name.startswith, self._prefixes), reverse=True):
+            yield from reversed(self._prefixes[prefix].values())
+
+    def _index_of(self, tracker: Tracker) -> dict[str, dict[int, Tracker]]:
+        return self._prefixes if tracker.flags & Track.PREFIX else self._exact
 
     def _values(self) -> dict[str, tuple[int, bytes]]:
         return {name: (value[0], encode_value(*value)) for name, value in self._read().items()}
