@@ -24,7 +24,7 @@ from unisono._base.ids import MS, SECOND
 from unisono._base.limits import BLACKBOX_CELLS_MAX
 from unisono._base.log_events import Level, Log, LogEvent
 from unisono.blackbox.crash_dumper import CrashDumper, DumpRendered, DumpWritten, SaveFinished
-from unisono.blackbox.dump import CELL_BYTES, TEXT_CELLS_MAX
+from unisono.blackbox.dump import CELL_BYTES, PRIORITY_OF_LEVEL, TEXT_CELLS_MAX
 from unisono.blackbox.dump_directory import SUBDIRECTORY
 from unisono.blackbox.limits import BLACKBOX_STALL_SECONDS
 from unisono.blackbox.recorder import NOTABLE_EVENTS, Blackbox, History
@@ -35,16 +35,6 @@ DUMPER_RESTART_SECONDS: Final = 10.0
 HEARTBEAT_INTERVAL_NS: Final = BLACKBOX_STALL_SECONDS * SECOND // 2
 SAVE_SECONDS_MAX: Final = 10
 """The time after which a save in flight is reported as an error."""
-PRIORITIES: Final = {
-    Level.TRACE: 8,
-    Level.DEBUG: 7,
-    Level.INFO: 6,
-    Level.NOTICE: 5,
-    Level.WARNING: 4,
-    Level.ERROR: 3,
-    Level.CRIT: 2,
-}
-"""The syslog(3) priority of each log level, with trace below debug."""
 _NO_DUMPER: Final = SaveFinished(error="the crash dumper is not available")
 
 
@@ -136,9 +126,9 @@ class BlackboxControl:
     def listener(self, level: Level, subsystem: str, text: str) -> None:
         """Record a formatted log line."""
         if self._is_enabled:
-            self._recorder.log(PRIORITIES.get(level, 2), subsystem, text)
+            self._recorder.log(PRIORITY_OF_LEVEL.get(level, 2), subsystem, text)
         if self._saves and level >= Level.INFO:
-            self._saves.history.log(PRIORITIES.get(level, 2), subsystem, text)
+            self._saves.history.log(PRIORITY_OF_LEVEL.get(level, 2), subsystem, text)
 
     def close(self, *, clean: bool) -> None:
         """Stop recording. Unless `clean` is set, the crash dumper writes a dump."""

@@ -17,6 +17,7 @@ Keep the imports minimal: the crash dumper loads this module and then idles for 
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
+from functools import lru_cache
 from struct import Struct
 from typing import Final
 from zlib import crc32
@@ -97,14 +98,16 @@ PRIORITIES: Final = (
 """libqb's priority names, indexed by priority."""
 TRACE: Final = 8
 CRIT: Final = 2
-_PRIORITY_OF_LEVEL: Final = {
+PRIORITY_OF_LEVEL: Final = {
     Level.CRIT: 2,
     Level.ERROR: 3,
     Level.WARNING: 4,
     Level.NOTICE: 5,
     Level.INFO: 6,
     Level.DEBUG: 7,
+    Level.TRACE: TRACE,
 }
+"""The syslog(3) priority of each log level, with trace below debug."""
 FATAL_SIGNAL: Final = "fatal_signal"
 ENDED: Final = "ended"
 NO_SIGNAL_MESSAGE: Final = (
@@ -511,22 +514,24 @@ def format_record(record: BlackboxRecord, when_ns: int) -> Entry:
     if record.priority != EVENT_PRIORITY:
         priority = min(record.priority, len(PRIORITIES) - 1)
         return Entry(when_ns, priority, record.function, record.line, record.tag, record.text)
-    number = record.event
-    event = _EVENTS.get(number)
-    name = f"mark_{number}" if event is None else event.name.lower()
-    line = None if event is None else LOG_MESSAGES.get(event)
-    if line is None:
-        text = f"a={record.a} b={record.b}{' ' if record.text else ''}{record.text}"
-        return Entry(when_ns, TRACE, name, number, number // _EVENTS_PER_TAG, text)
-    text = line.text.format(a=record.a, b=record.b, text=record.text) + _omitted_fields(
-        record, line.text
-    )
-    priority = _PRIORITY_OF_LEVEL.get(line.level, TRACE)
+    number, a, b = record.event, record.a, record.b
+    name, priority, template, omitted = _describe_event(number)
+    if template is None:
+        text = f"a={a} b={b}{' ' if record.text else ''}{record.text}"
+    else:
+        text = template.format(a=a, b=b, text=record.text)
+        # The fields that the message omits may help with debugging.
+        if items := [f"{field}={value}" for field in omitted if (value := getattr(record, field))]:
+            text += f" ({' '.join(items)})"
     return Entry(when_ns, priority, name, number, number // _EVENTS_PER_TAG, text)
 
 
-def _omitted_fields(record: BlackboxRecord, template: str) -> str:
-    """Format the non-empty fields that `template` omits, since they may help with debugging."""
-    parts = (("a", record.a), ("b", record.b), ("text", record.text))
-    items = [f"{name}={value}" for name, value in parts if value and f"{{{name}" not in template]
-    return f" ({' '.join(items)})" if items else ""
+@lru_cache(len(_EVENTS))
+def _describe_event(number: int) -> tuple[str, int, str | None, list[str]]:
+    """Return an event's name and priority, its message if any, and the fields that this omits."""
+    if (event := _EVENTS.get(number)) is None:
+        return f"mark_{number}", TRACE, None, []
+    if (line := LOG_MESSAGES.get(event)) is None:
+        return event.name.lower(), TRACE, None, []
+    omitted = [field for field in ("a", "b", "text") if f"{{{field}" not in line.text]
+    return event.name.lower(), PRIORITY_OF_LEVEL.get(line.level, TRACE), line.text, omitted

@@ -17,8 +17,7 @@ from typing import Final
 from unisono._base.limits import LOG_FLUSH_SECONDS_MAX
 from unisono._base.log_events import Level
 from unisono._os import forks
-from unisono.blackbox.control import PRIORITIES
-from unisono.blackbox.dump import DIED, REQUESTED, encode_dump
+from unisono.blackbox.dump import DIED, PRIORITY_OF_LEVEL, REQUESTED, encode_dump
 from unisono.blackbox.limits import FAULT_REPORT_BYTES
 from unisono.blackbox.recorder import Blackbox
 
@@ -60,7 +59,7 @@ class FileBlackbox:
         forks.check()
         with self._lock:
             for line in text.splitlines():
-                self._recorder.log(PRIORITIES.get(level, 2), subsystem, line)
+                self._recorder.log(PRIORITY_OF_LEVEL.get(level, 2), subsystem, line)
         self._has_changed.set()
 
     def persist(self, directory: Path) -> None:

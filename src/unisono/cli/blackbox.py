@@ -13,6 +13,7 @@ import sys
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final
 
@@ -43,13 +44,11 @@ from unisono.blackbox.dump_directory import (
 from unisono.blackbox.file_blackbox import CURRENT, PREVIOUS, to_dump
 from unisono.blackbox.libqb import decode_libqb, encode_libqb, is_libqb
 from unisono.blackbox.limits import LIBQB_DUMP_BYTES_MAX
-from unisono.cli.target import report_absence
 from unisono.engine.client.core import cs_error
 from unisono.engine.client.daemon_status import find_process
 from unisono.engine.client.discovery import status_endpoint
 from unisono.engine.client.instance import find_instance
 from unisono.engine.client.request import REQUEST_ID, call
-from unisono.engine.commands.local_config import state_directory
 from unisono.engine.wire import stream_protocol
 from unisono.fencing.paths import fenced_endpoint
 from unisono.store.client.url import MEMBER_RUN_DIR, MEMBER_STATE_DIR, SYSTEM_MEMBER_SOCKET
@@ -250,19 +249,19 @@ def describe(entry: Entry) -> str:
     """Format an entry as qb-blackbox does, replacing control characters."""
     text = entry.text.rstrip("\n")  # many libqb callers end their messages with a newline
     line = (
-        f"{PRIORITIES[entry.priority]:<7} {_format_timestamp(entry.when_ns)} "
+        f"{PRIORITIES[entry.priority]:<7} {_format_timestamp(entry.when_ns // MS)} "
         f"{entry.function}({entry.line}):{entry.tag}: {text}"
     )
-    return line.translate(_UNPRINTABLE)
+    return line if line.isprintable() else line.translate(_UNPRINTABLE)
 
 
-def _format_timestamp(when_ns: int) -> str:
-    seconds, nanos = divmod(when_ns, SECOND)
+@lru_cache(1)  # the busier a daemon is, the more of its entries share a millisecond
+def _format_timestamp(when_ms: int) -> str:
+    seconds, millis = divmod(when_ms, SECOND // MS)
     if not 0 <= seconds < _SECONDS_MAX:
         return "??? ?? ??:??:??.???"
     when = time.localtime(seconds)
     clock = f"{when.tm_hour:02d}:{when.tm_min:02d}:{when.tm_sec:02d}"
-    millis = nanos // MS
     return f"{_MONTHS[when.tm_mon - 1]} {when.tm_mday:02d} {clock}.{millis:03d}"
 
 
@@ -322,6 +321,8 @@ def _locate_dump(instance: Path | None, daemon: str | None, *, request: bool) ->
         return newest_dump(directory, "use --request to get one from the running daemon")
     if request:
         return request_dump(instance)
+    from unisono.engine.commands.local_config import state_directory  # slow to import
+
     hint = "use --request to get one from a running daemon, or --daemon to select another daemon"
     return newest_dump(instance or state_directory(), hint)
 
@@ -385,6 +386,8 @@ def _fetch(options: argparse.Namespace) -> tuple[Path | str, bytes]:
         if not any(map(os.path.exists, (SYSTEM_MEMBER_SOCKET, MEMBER_STATE_DIR))):
             url = find_url(options)
             if url.explain_absence():
+                from unisono.cli.target import report_absence  # slow to import
+
                 report_absence("blackbox", url)
                 raise
             raise DumpError(f"{error}; there is no member either ({url.advise()})") from error
