@@ -40,7 +40,7 @@ HEAD = f"""\
 # Stream protocol of the AIS services
 
 Clients in other languages can use checkpoints, events, queues and locks without a library. They
-connect to the Unix stream socket `/run/unisono-aisd/ais.sock` and speak level {CLIENT_LEVELS} of
+connect to the Unix stream socket `/run/unisono-aisd/ais.sock` and speak levels {CLIENT_LEVELS} of
 this protocol. The daemon identifies them by their kernel credentials. Integers outside of
 MessagePack are little-endian.
 
@@ -167,7 +167,12 @@ use the same request, and a connection stands for a service handle. Error codes 
 | `saLckResourceUnlock`, `saLckLockPurge` | `Unlock`, `Purge` | |
 
 Of the other requests, `CheckAccess` returns `AccessDecision`, `GetLimits` returns `Limits`,
-`ListObjects` returns `Objects`, and `GetOutcome` returns `Outcome`.
+`ListObjects` returns `Objects`, and `GetOutcome` returns `Outcome`. `Put` creates a section and
+returns `SectionName`, or overwrites it and returns `Done`. An `expires` of 0 keeps the section's
+expiration time. `GetSections` returns `SectionStatuses`, and so replaces many `NextSection`.
+
+`Put` and `GetSections` need level 6 of this protocol, and format level 6 in the cluster. Below that
+they fail with INVALID_PARAM and a reason that starts with `unknown message type`.
 
 The notifications are `Closed`, `QuorumChanged`, `ClusterView`, `SectionsChanged`, `EventDelivered`,
 `MessageArrived`, `QueueCapacity`, `GroupMembers`, `LockWanted`, `Renewed` and `Recalled`.

@@ -350,6 +350,17 @@ def test_ckpt_13_iteration_skips_deleted_sections(one: Node, two: Node) -> None:
     assert sa.saCkptSectionIterationFinalize(iteration) == Error.OK
 
 
+def test_ckpt_iteration_skips_sections_that_it_has_read_ahead(one: Node) -> None:
+    table = open_checkpoint(one)
+    for name in (b"a", b"b", b"c"):
+        assert sa.saCkptSectionCreate(table, (name, END), name)[0] == Error.OK
+    _, iteration = sa.saCkptSectionIterationInitialize(table, SectionFilter.ANY, 0)
+    assert sa.saCkptSectionIterationNext(iteration)[1].section == b"a"
+    assert sa.saCkptSectionDelete(table, b"b") == Error.OK
+    assert sa.saCkptSectionIterationNext(iteration)[1][:3] == (b"c", END, 1)
+    assert sa.saCkptSectionIterationNext(iteration) == (Error.NO_SECTIONS, None)
+
+
 def test_ckpt_14_writes_fail_without_quorum(one: Node, two: Node, world: ScenarioCluster) -> None:
     here, there = open_checkpoint(one), open_checkpoint(two)
     world.isolate()

@@ -23,9 +23,9 @@ from tests.ais.daemon.conftest import services_on
 from tests.ais.daemon.serving import Services
 from unisono._base.ids import SECOND
 from unisono.ais.client.aio import backend
-from unisono.ais.client.sync import link, locks, queues, session
+from unisono.ais.client.sync import checkpoints, link, locks, queues, session
 from unisono.ais.client.values import wall_time
-from unisono.ais.sa import service
+from unisono.ais.sa import calls, service
 from unisono.engine.client.sync import retry
 from unisono.engine.config.settings import QuorumSettings
 from unisono.testing import Cluster
@@ -196,7 +196,7 @@ class Simulated(ScenarioCluster):
         try:
             self.sleep(0)
             with pytest.MonkeyPatch.context() as patch:
-                for module in (link, locks, link, queues, retry, session, service):
+                for module in (calls, checkpoints, link, locks, queues, retry, session, service):
                     patch.setattr(module, "now", lambda: self.cluster.now, raising=False)
                     patch.setattr(module, "sleep", self.sleep, raising=False)
                 patch.setattr(link, "open_connection", self._connect)

@@ -28,6 +28,7 @@ from unisono.ais.wire.ckpt import (
     OpenCheckpoint,
     Overwrite,
     Part,
+    Put,
     Range,
     Read,
     SectionFilter,
@@ -41,6 +42,7 @@ from unisono.ais.wire.ckpt import (
     TrackSections,
     Write,
 )
+from unisono.ais.wire.messages import encode_message
 from unisono.ais.wire.objects import ALL_RIGHTS, END, EVERYBODY, Close, Done, Entry, Kind, Unlink
 
 READ, WRITE, BOTH, ALL = 1, 2, 3, 7
@@ -476,3 +478,13 @@ def test_tracker_is_notified_of_section_changes(cluster: ReplicaPair) -> None:
     two.ask(TrackSections(other, False))
     one.ask(CreateSection(handle, b"s"))
     assert two.take_notifications() == []
+
+
+def test_put_is_refused_below_level_6_as_an_older_daemon_refuses_it() -> None:
+    cluster = ReplicaPair()
+    client = cluster.connect()
+    request = encode_message(Put(create(client), b"s", END, b""))
+    (state, *_) = cluster.states
+    state.level = 5
+    reason = b"unknown message type 'dc00' in a message of %d bytes" % len(request)
+    assert state.dry_run(client.ident, request) == (CsError.INVALID_PARAM, reason, 0, b"")

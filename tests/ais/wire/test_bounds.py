@@ -30,7 +30,7 @@ LENGTHS = {
     limits.AIS_PATTERNS_MAX: "patterns filters senders audience",
     limits.AIS_PATTERN_BYTES_MAX: "patterns[] Filter.data Publish.claim",
     limits.AIS_EVENT_BYTES_MAX: "Publish.data",
-    limits.AIS_SECTION_BYTES_MAX: "CreateSection.data Part.data Overwrite.data",
+    limits.AIS_SECTION_BYTES_MAX: "CreateSection.data Part.data Overwrite.data Put.data",
     msg.PRIORITIES: "sizes full free",
     16: "incarnation",
 }
@@ -94,6 +94,8 @@ def list_requests(client: Client) -> list[Any]:
         ckpt.Overwrite(table, b"s", b"x"),
         ckpt.Read(table, (ckpt.Range(b"s"),) * 2),
         ckpt.NextSection(table, (b"s",)),
+        ckpt.GetSections(table, (b"s",)),
+        ckpt.Put(table, b"t", ckpt.KEEP, b"x"),
         evt.Publish(channel, (b"p",), audience=ENTRIES),
         evt.Subscribe(channel, 1, (evt.Filter(evt.FilterKind.EXACT),)),
         msg.GetQueueStatus(b"q", False, ENTRIES),
@@ -138,7 +140,9 @@ def test_refusal_has_the_code_that_executing_the_request_would_give() -> None:
             refusal, executed = state.check_bounds(data), state.dry_run(client.ident, data)
             assert refusal
             assert executed
-            if not refusal.reason.startswith((b"NextSection.", b"CheckAccess.principal.")):
+            if not refusal.reason.startswith(
+                (b"NextSection.", b"GetSections.", b"CheckAccess.principal.")
+            ):
                 assert refusal.code == executed.code, refusal  # the state ignores excess in those
             if isinstance(request, ckpt.Write | ckpt.Read):
                 assert refusal.part == executed.part, refusal

@@ -40,7 +40,7 @@ from unisono.ais.wire.ckpt import SectionsChanged
 from unisono.ais.wire.clm import ClusterView
 from unisono.ais.wire.evt import EventDelivered, Unsubscribe
 from unisono.ais.wire.lck import Lock, Locked, LockStatus, LockWanted, Recalled, Renewed, Unlock
-from unisono.ais.wire.messages import DONE, DONE_RESPONSE, decode_message
+from unisono.ais.wire.messages import DONE, DONE_RESPONSE, UNKNOWN_TYPE, decode_message
 from unisono.ais.wire.msg import (
     NO_REPLY,
     Get,
@@ -62,7 +62,7 @@ from unisono.ais.wire.stream import (
     decode_frame,
     encode_frame,
 )
-from unisono.ais.wire.versions import CLIENT_LEVELS
+from unisono.ais.wire.versions import CLIENT_LEVELS, PUT_LEVEL
 from unisono.engine.client.core import cs_error
 from unisono.engine.client.receive_buffer import ReceiveBuffer
 
@@ -212,6 +212,16 @@ class Core:
         """Whether the application has locks that it has not released, including lost ones."""
         return bool(self.handles.locks or self.handles.lost)
 
+    @property
+    def has_pending_requests(self) -> bool:
+        """Whether any request is waiting for its response."""
+        return bool(self._pending)
+
+    @property
+    def may_use_level_6(self) -> bool:
+        """Whether the daemon knows `LEVEL_6_MESSAGES`. The cluster may still refuse them."""
+        return self.welcome is not None and self.welcome.version >= PUT_LEVEL
+
     def check(self) -> None:
         """Raise the error with which the connection ended, if any."""
         if self.lost is not None:
@@ -229,6 +239,8 @@ class Core:
         The number is also added to `numbers`, where a signal handler's exception cannot lose it.
         """
         self.check()
+        if self._deferred and type(request) is Close:
+            self._send_deferred()
         number = self._last_number + 1
         translated = self.handles.to_daemon(request)
         frame = encode_frame(FrameKind.REQUEST, translated, number)  # may raise, so do it first
@@ -274,7 +286,7 @@ class Core:
                 self._abandoned.add(self.send_request(Cancel(number)))
 
     def defer_release(self, request: Any) -> None:
-        """Hold a release request until the daemon can serve it, so that nothing leaks."""
+        """Hold a release request until the daemon serves again, or a `Close` takes it along."""
         self._deferred.append(request)
 
     def _send_deferred(self) -> None:
@@ -687,6 +699,11 @@ class Keeper(LeaseKeeper):
 def is_busy(error: ClusterError) -> bool:
     """Return True if the service refused a request that may succeed later."""
     return isinstance(error, Refusal) and error.code is CsError.TRY_AGAIN
+
+
+def is_unknown(error: ClusterError) -> bool:
+    """Return True if a request was refused because it needs a higher format level."""
+    return error.code is CsError.INVALID_PARAM and UNKNOWN_TYPE in str(error)
 
 
 def may_block(request: Any) -> bool:

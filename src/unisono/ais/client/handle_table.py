@@ -33,6 +33,7 @@ STATEFUL_REQUESTS: Final = _OPEN_REQUESTS | {
 """Requests that create or release per-connection state."""
 IDEMPOTENT_REQUESTS: Final = STATEFUL_REQUESTS | {
     ckpt.GetCheckpointStatus,
+    ckpt.GetSections,
     ckpt.Iterate,
     ckpt.NextSection,
     ckpt.Read,

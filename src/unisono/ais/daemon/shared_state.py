@@ -393,9 +393,26 @@ class SharedState:
             driver.compact()  # not every release can execute entries of the previous level
         if batch := self._take_batch():
             self._is_committing = True
-            self._probe.begin_write()
-            driver.submit(tuple(pack(batch)), self._on_committed)
+            if len(batch) == len(self._ticks):  # only queries, which need no entry in the log
+                driver.read(partial(self._on_caught_up, self._clocks.now()))
+            else:
+                self._probe.begin_write()
+                driver.submit(tuple(pack(batch)), self._on_committed)
             self._on_space_available()
+
+    def _on_caught_up(self, asked_at: int, unknown: CommitUnknown | None) -> None:
+        """Answer the queries that waited for a read barrier, or leave them to `_finish_batch`."""
+        state = self.state
+        # A barrier does not advance the time. If the entries that it has brought set a deadline
+        # that has passed, or hide an outage, a query could return a section that has expired.
+        if state.deadline() <= asked_at:
+            self._must_tick = True
+        elif unknown is None and self._is_in_sync and state.daemons.has_majority_announced:
+            for tick in [*self._ticks]:
+                self._time.bill(self._payers[tick])
+                self._deliver_or_defer(self.requests.dry_run(self._ticks.pop(tick)))
+            self._time.bill(None)
+        self._loop.call_soon(self._finish_batch, None)
 
     def _on_committed(self, unknown: CommitUnknown | None) -> None:
         self._probe.end_write()
@@ -412,7 +429,7 @@ class SharedState:
         if not self.has_quorum and self._outage == Code.WRITES_STALLED:
             self._outage = Code.NO_STATE
             self._on_status()
-        while self._ticks:  # they were applied while the replica was out of sync
+        while self._ticks:  # they came at a time when queries could not be answered
             self.requests.requeue(self._ticks.popitem()[1])
         for account in filter(self._time.must_wait, dict.fromkeys(self._payers.values())):
             self._held.add(account)

@@ -13,13 +13,14 @@ from functools import partial, wraps
 from typing import Any, Final, NamedTuple
 
 from unisono._base.errors import ClusterError, CsError
-from unisono.ais.client.core import Refusal
+from unisono.ais.client.core import Refusal, is_unknown
+from unisono.ais.client.read_ahead import ReadAhead
+from unisono.ais.client.sync.backend import now
 from unisono.ais.client.values import Name, encoded
 from unisono.ais.limits import (
     AIS_AREA_BYTES_MAX,
     AIS_EVENT_BYTES_MAX,
     AIS_MESSAGE_BYTES_MAX,
-    AIS_PARTS_MAX,
     AIS_PATTERN_BYTES_MAX,
     AIS_PATTERNS_MAX,
     AIS_QUEUES_PER_GROUP_MAX,
@@ -151,7 +152,7 @@ class Iteration(Handle):
 
     def __init__(self, checkpoint: ObjectHandle, names: Sequence[bytes]) -> None:
         self.checkpoint = checkpoint
-        self.names = list(names)
+        self.sections = ReadAhead[ckpt.SectionStatus](names)
         super().__init__(checkpoint)
 
 
@@ -200,19 +201,32 @@ def begin_iteration(handle: int, chosen: int, time: int = 0) -> int:
 def next_section(handle: int) -> Any:
     """Return the next section that still exists. Fails with NO_SECTIONS at the end."""
     iteration = find(handle, Iteration)
-    checkpoint, names = iteration.checkpoint, iteration.names
-    while names:
-        batch = tuple(names[:AIS_PARTS_MAX])
-        try:
-            section = checkpoint.service.ask(ckpt.NextSection(checkpoint.number, batch))
-        except ClusterError as error:
-            if error.code is not CsError.NO_SECTIONS:
-                raise
-            del names[: len(batch)]
-            continue
-        del names[: section.position + 1]
-        return section
+    checkpoint, sections = iteration.checkpoint, iteration.sections
+    while sections:
+        if wanted := sections.list_wanted(now()):
+            page = _read_statuses(checkpoint, wanted)
+            sections.fill(page, checkpoint.service.link.connection.core, now())
+        if (status := sections.take()[1]) is not None:
+            return status
     raise ClusterError(CsError.NO_SECTIONS)
+
+
+def _read_statuses(checkpoint: ObjectHandle, names: tuple[bytes, ...]) -> list[Any]:
+    """Return the status of one or more leading sections, with None for those that are missing."""
+    service = checkpoint.service
+    if service.link.connection.core.may_use_level_6:
+        try:
+            return [*service.ask(ckpt.GetSections(checkpoint.number, names)).statuses]
+        except Refusal as error:
+            if not is_unknown(error):
+                raise
+    try:
+        status = service.ask(ckpt.NextSection(checkpoint.number, names))
+    except Refusal as error:
+        if error.code is not CsError.NO_SECTIONS:
+            raise
+        return [None] * len(names)
+    return [*[None] * status.position, status]
 
 
 @standard_function("saCkptSectionIterationFinalize")

@@ -116,6 +116,8 @@ class Checkpoints(Collection[Checkpoint]):
             wire.NextSection: self.next_section,
             wire.Synchronize: self.synchronize,
             wire.TrackSections: self.track,
+            wire.Put: self.put,
+            wire.GetSections: self.get_sections,
         }
 
     def series_handlers(self) -> SeriesHandlers:
@@ -287,8 +289,7 @@ class Checkpoints(Collection[Checkpoint]):
                 f"section name too long: {len(name)} bytes (maximum "
                 f"{attributes.section_name_bytes_max})",
             )
-        if expires <= self.context.steady_time:
-            raise RequestError(CsError.INVALID_PARAM, f"expiration time {expires} is in the past")
+        self._check_expiration(expires)
         if attributes.sections_max == 1 or name in checkpoint.sections:
             raise RequestError(CsError.EXIST, "section already exists")
         if len(checkpoint.sections) >= attributes.sections_max:
@@ -372,6 +373,23 @@ class Checkpoints(Collection[Checkpoint]):
         self._overwrite(checkpoint, self._guest(connection, checkpoint), *request)
         return DONE
 
+    def put(self, connection: ConnectionId, request: wire.Put) -> wire.SectionName | Done:
+        """Create or overwrite a section, together with its expiration time."""
+        handle, name, expires, data = request
+        checkpoint = self._resolve(connection, handle, CheckpointFlag.WRITE)
+        if name not in checkpoint.sections:
+            if checkpoint.attributes.sections_max == 1:
+                raise RequestError(CsError.NO_SPACE, "the only section is the unnamed one")
+            expires = END if expires == wire.KEEP else expires
+            return self.create(connection, wire.CreateSection(handle, name, expires, data))
+        if expires != wire.KEEP:
+            self._resolve_section(connection, handle, name)
+            self._check_expiration(expires)
+        self._overwrite(checkpoint, self._guest(connection, checkpoint), handle, name, data)
+        if expires != wire.KEEP:
+            self.set_expiration(connection, wire.SetExpiration(handle, name, expires))
+        return DONE
+
     def overwrite_all(
         self, connection: ConnectionId, first: wire.Overwrite, later: Sequence[tuple[bytes, bytes]]
     ) -> list[Response]:
@@ -445,15 +463,22 @@ class Checkpoints(Collection[Checkpoint]):
         checkpoint = self._resolve(connection, request.handle, CheckpointFlag.READ)
         for position, name in enumerate(request.sections[:AIS_PARTS_MAX]):
             if section := checkpoint.sections.get(name):
-                size = len(section.data)
-                return wire.SectionStatus(
-                    name,
-                    self.context.to_wall_time(section.expires),
-                    size,
-                    section.updated,
-                    position=position,
-                )
+                return self._status_of(name, section)._replace(position=position)
         raise RequestError(CsError.NO_SECTIONS)
+
+    def get_sections(
+        self, connection: ConnectionId, request: wire.GetSections
+    ) -> wire.SectionStatuses:
+        sections = self._resolve(connection, request.handle, CheckpointFlag.READ).sections
+        statuses = [
+            self._status_of(name, sections[name]) if name in sections else None
+            for name in request.sections
+        ]
+        return wire.SectionStatuses(tuple(statuses))
+
+    def _status_of(self, name: bytes, section: Section) -> wire.SectionStatus:
+        expires = self.context.to_wall_time(section.expires)
+        return wire.SectionStatus(name, expires, len(section.data), section.updated)
 
     # -- Shared checks -----------------------------------------------------------------------------
 
@@ -534,6 +559,10 @@ class Checkpoints(Collection[Checkpoint]):
             raise RequestError(
                 error, "the caller has used up its share of another user's checkpoint"
             )
+
+    def _check_expiration(self, expires: int) -> None:
+        if expires <= self.context.steady_time:
+            raise RequestError(CsError.INVALID_PARAM, f"expiration time {expires} is in the past")
 
     def _check_size(self, checkpoint: Checkpoint, old: bytes, size: int, error: CsError) -> None:
         if size > checkpoint.attributes.section_bytes_max:

@@ -1,9 +1,10 @@
 """Scheduling of local clients' requests, until each is answered or sent in a batch of operations.
 
 `Requests` decides which requests become operations. Read-only queries and requests that would be
-rejected need none. They are evaluated when the daemon applies a TICK that it sent after receiving
-them. They therefore see everything that was committed when they were made, and many can share one
-TICK. A client's operations are sent in request order, and its queries see its earlier writes.
+rejected need none. They are evaluated at a TICK that the daemon issued after receiving them, which
+is an operation if there are others to send, and otherwise a read barrier. They therefore see
+everything that was committed when they were made, and many can share one TICK. A client's
+operations are sent in request order, and its queries see its earlier writes.
 
 Operations then wait in an `OperationQueue` until they are packed into a batch. `weigh` estimates
 their processing cost, which bounds the time that a batch takes to execute.
@@ -35,7 +36,7 @@ from unisono.ais.services.evt import Channels
 from unisono.ais.services.lck import Resources
 from unisono.ais.services.state import State
 from unisono.ais.wire import ckpt, evt, msg, objects
-from unisono.ais.wire.ckpt import CreateSection, DeleteSection, Overwrite, Write
+from unisono.ais.wire.ckpt import CreateSection, DeleteSection, Overwrite, Put, Write
 from unisono.ais.wire.evt import Publish, Subscribe
 from unisono.ais.wire.lck import Lock
 from unisono.ais.wire.messages import (
@@ -56,6 +57,7 @@ QUERIES: Final = frozenset(
         objects.GetOutcome,
         objects.CheckAccess,
         ckpt.GetCheckpointStatus,
+        ckpt.GetSections,
         ckpt.Iterate,
         ckpt.NextSection,
         ckpt.Read,
@@ -74,6 +76,7 @@ REQUESTS: Final = (OperationType.REQUEST, OperationType.REQUESTS)
 _TIMED: Final = {
     NUMBERS[ckpt.CreateSection]: "expires",
     NUMBERS[ckpt.SetExpiration]: "expires",
+    NUMBERS[ckpt.Put]: "expires",
     NUMBERS[ckpt.Iterate]: "time",
 }
 """The name of the wall-clock time field, for each request prefix that has one."""
@@ -81,7 +84,7 @@ _WRITE: Final = NUMBERS[Write]
 _NOTIFYING_REQUESTS: Final = {
     NUMBERS[Publish]: Kind.CHANNEL,
     **dict.fromkeys(
-        (NUMBERS[kind] for kind in (CreateSection, DeleteSection, Overwrite, Write)),
+        (NUMBERS[kind] for kind in (CreateSection, DeleteSection, Overwrite, Put, Write)),
         Kind.CHECKPOINT,
     ),
 }
@@ -250,7 +253,7 @@ class Requests:
         return taken
 
     def requeue(self, connections: Iterable[ConnectionId]) -> None:
-        """Request another TICK for connections whose TICK was skipped by a state transfer."""
+        """Request another TICK for connections whose TICK was skipped, as by a state transfer."""
         self._waiting |= dict.fromkeys(
             connection for connection in connections if connection in self._clients
         )

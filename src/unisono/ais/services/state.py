@@ -54,6 +54,7 @@ from unisono.ais.services.policy import (
     find_rule,
 )
 from unisono.ais.wire.bounds import check_record
+from unisono.ais.wire.ckpt import LEVEL_6_MESSAGES
 from unisono.ais.wire.messages import (
     DONE,
     MESSAGES,
@@ -65,6 +66,7 @@ from unisono.ais.wire.messages import (
     StatePart,
     decode_message,
     decode_operation,
+    describe_unknown,
     encode_message,
 )
 from unisono.ais.wire.objects import (
@@ -103,7 +105,7 @@ from unisono.ais.wire.objects import (
 )
 from unisono.ais.wire.records import decode, encode
 from unisono.ais.wire.series import Series, decode_run
-from unisono.ais.wire.versions import BOUNDED_EXPIRY_LEVEL, LEVELS, NO_LEVEL, check_level
+from unisono.ais.wire.versions import BOUNDED_EXPIRY_LEVEL, LEVELS, NO_LEVEL, PUT_LEVEL, check_level
 
 COLLECTIONS: Final = (Checkpoints, Channels, Queues, Groups, Resources)
 FAULT: Final = b"internal service error; see the daemon's log"
@@ -614,6 +616,9 @@ class State:
             )
         # A result is refused before it is decoded, because its nested lists can be costly.
         kind = MESSAGES.get(int.from_bytes(data[:2], "little"))
+        if NO_LEVEL < self.level < PUT_LEVEL and kind in LEVEL_6_MESSAGES:
+            # The level may have fallen on the way, and an older daemon must store the same refusal.
+            raise RequestError(CsError.INVALID_PARAM, describe_unknown(data))
         if kind is not None and kind not in self._handlers:
             raise RequestError(
                 CsError.INVALID_PARAM, f"message type {kind.__name__} is not a request"
@@ -705,8 +710,8 @@ class State:
         """Evaluate a request without changing the state.
 
         Return the response to a read-only or rejected request, or None if the request must be
-        replicated. The response reflects only the operations applied so far, so commit a TICK
-        first: the client may know of later ones. Audit records are left for `drain`.
+        replicated. The response reflects only the operations applied so far, so catch up with the
+        log first: the client may know of later ones. Audit records are left for `drain`.
         """
         context = self.context
         if connection not in context.connections:

@@ -14,6 +14,8 @@ from unisono.ais.wire.records import Bound, Int, Items, T
 
 WHOLE_CHECKPOINT: Final = -1
 """The `part` of a NOT_EXIST response that is not about a section, which may well exist."""
+KEEP: Final = 0
+"""The `Put.expires` with which a section keeps its expiration time, and a new one has none."""
 _Section: TypeAlias = Annotated[bytes, Bound(AIS_NAME_BYTES_MAX, CsError.NOT_EXIST)]
 """The name of an existing section."""
 _Data: TypeAlias = Annotated[bytes, Bound(AIS_SECTION_BYTES_MAX)]
@@ -160,6 +162,19 @@ class Overwrite(NamedTuple):
     data: _Data
 
 
+class Put(NamedTuple):
+    """A request to overwrite a section, or to create it if it is missing.
+
+    The result is `SectionName` if the section was created, and otherwise `Done`.
+    """
+
+    handle: Int
+    section: Name
+    expires: Int
+    """The new expiration time, or `KEEP`."""
+    data: _Data
+
+
 class Range(NamedTuple):
     """One range of a checkpoint read: up to `size` bytes of `section`, from byte `offset`.
 
@@ -182,7 +197,7 @@ class Read(NamedTuple):
 class Iterate(NamedTuple):
     """A request to list the current sections. The result is `SectionNames`.
 
-    The client then fetches the status of each section with `NextSection`.
+    The client then fetches the status of each section with `GetSections` or `NextSection`.
     """
 
     handle: Int
@@ -196,6 +211,13 @@ class NextSection(NamedTuple):
     The result is `SectionStatus`, or the error NO_SECTIONS if none exists. Clients send the
     remaining names in portions.
     """
+
+    handle: Int
+    sections: _Parts[_Section]
+
+
+class GetSections(NamedTuple):
+    """A request for the status of each of `sections`. The result is `SectionStatuses`."""
 
     handle: Int
     sections: _Parts[_Section]
@@ -257,6 +279,12 @@ class SectionStatus(NamedTuple):
     """The index of this section in `NextSection.sections`."""
 
 
+class SectionStatuses(NamedTuple):
+    """The status of each requested section, or None for one that does not exist."""
+
+    statuses: Items[SectionStatus | None]
+
+
 class SectionsChanged(NamedTuple):
     """A notification that sections were created, written or removed.
 
@@ -267,10 +295,12 @@ class SectionsChanged(NamedTuple):
     sections: Items[bytes]
 
 
+LEVEL_6_MESSAGES: Final = Put, GetSections, SectionStatuses
 MESSAGES: Final = (
     OpenCheckpoint, SetRetention, SetActiveReplica, GetCheckpointStatus, CreateSection,
     DeleteSection,
     SetExpiration, Write, Overwrite, Read, Iterate, NextSection, Synchronize, TrackSections,
     CheckpointStatus, SectionName, ReadData, SectionNames, SectionStatus, SectionsChanged,
+    *LEVEL_6_MESSAGES,
 )  # fmt: skip
 """The message types in numbering order. Append new types at the end."""

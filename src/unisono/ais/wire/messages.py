@@ -68,6 +68,7 @@ class OperationType(IntEnum):
     """The end of leases. The body maps each `ConnectionId` to the last renewal that was seen."""
 
 
+UNKNOWN_TYPE: Final = "unknown message type"
 DROPPED: Final = b"dropped"
 
 
@@ -180,10 +181,13 @@ def decode_message(data: bytes) -> Any:
     """
     kind = MESSAGES.get(int.from_bytes(data[:2], "little"))
     if kind is None or len(data) < _NUMBER.size:
-        raise WireError(
-            f"unknown message type {data[:2].hex()!r} in a message of {len(data)} bytes"
-        )
+        raise WireError(describe_unknown(data))
     return decode(kind, data[_NUMBER.size :])
+
+
+def describe_unknown(data: bytes) -> str:
+    """Return why a message of an unknown type is refused. The text is part of the stored state."""
+    return f"{UNKNOWN_TYPE} {data[:2].hex()!r} in a message of {len(data)} bytes"
 
 
 DONE: Final = objects.Done()

@@ -18,7 +18,7 @@ from unisono._base.errors import StorageError
 from unisono._base.levels import Levels, clean_release, common, describe_mismatch
 from unisono._base.version import VERSION
 
-CLIENT_LEVELS: Final = Levels(5, 5)
+CLIENT_LEVELS: Final = Levels(5, 6)
 """The levels of the client protocol."""
 GROUP_PROTOCOL: Final = 3
 NO_LEVEL: Final = 0
@@ -27,6 +27,8 @@ LEVELS: Final = Levels(5, 6)
 """The format levels that this release supports."""
 BOUNDED_EXPIRY_LEVEL: Final = 6
 """The level from which deadlines that are due together pass over several operations."""
+PUT_LEVEL: Final = 6
+"""The format level, and that of the client protocol, from which `LEVEL_6_MESSAGES` exist."""
 _VERSIONS: Final = Struct("<III")
 
 

@@ -6,11 +6,14 @@ from collections.abc import AsyncIterator, Sequence
 from typing import TypeVar
 
 from unisono._base.errors import CsError
+from unisono.ais.client.aio.backend import now
 from unisono.ais.client.aio.link import Notices
 from unisono.ais.client.aio.named_object import NamedObject
-from unisono.ais.client.core import Refusal
+from unisono.ais.client.core import Refusal, is_unknown
+from unisono.ais.client.read_ahead import ReadAhead
 from unisono.ais.client.values import Name, encoded, time_after
 from unisono.ais.wire.ckpt import (
+    KEEP,
     WHOLE_CHECKPOINT,
     CheckpointStatus,
     CreateSection,
@@ -19,8 +22,10 @@ from unisono.ais.wire.ckpt import (
     Iterate,
     Overwrite,
     Part,
+    Put,
     Range,
     Read,
+    SectionName,
     SectionsChanged,
     SetExpiration,
     TrackSections,
@@ -43,6 +48,9 @@ class Checkpoint(NamedObject):
         ...     await sessions.get("anna")
         b'logged in'
     """
+
+    _overwrites = False
+    """Whether the last `Put` found its section."""
 
     # -- mapping interface -------------------------------------------------------------------------
 
@@ -75,16 +83,21 @@ class Checkpoint(NamedObject):
         Raises:
             Refusal: If the checkpoint is read-only or one of its size limits would be exceeded.
         """
-        section, expiration = encoded(key), time_after(expires)
-        while True:
+        section, expiration = encoded(key), max(time_after(expires), KEEP + 1)
+        core = self._link.connection.core
+        # Overwrites that travel together are executed as one series, which is cheaper than `Put`.
+        joins_series = expires is None and self._overwrites and core.has_pending_requests
+        if joins_series and await self._overwrite(section, data, None):
+            return
+        if core.may_use_level_6:
+            request = Put(self._open_handle, section, KEEP if expires is None else expiration, data)
             try:
-                if expires is not None:
-                    await self._link.request(SetExpiration(self._open_handle, section, expiration))
-                await self._link.request(Overwrite(self._open_handle, section, data))
+                self._overwrites = not isinstance(await self._link.request(request), SectionName)
                 return
             except Refusal as error:
-                if error.code is not CsError.NOT_EXIST:
+                if not is_unknown(error):
                     raise
+        while not await self._overwrite(section, data, None if expires is None else expiration):
             try:
                 await self._link.request(
                     CreateSection(self._open_handle, section, expiration, data)
@@ -93,6 +106,18 @@ class Checkpoint(NamedObject):
             except Refusal as conflict:
                 if conflict.code is not CsError.EXIST:  # EXIST: another client created it first
                     raise
+
+    async def _overwrite(self, section: bytes, data: bytes, expiration: int | None) -> bool:
+        """Overwrite a section, or return False if it is missing."""
+        try:
+            if expiration is not None:
+                await self._link.request(SetExpiration(self._open_handle, section, expiration))
+            await self._link.request(Overwrite(self._open_handle, section, data))
+        except Refusal as error:
+            if error.code is not CsError.NOT_EXIST:
+                raise
+            return False
+        return True
 
     async def delete(self, key: Name) -> None:
         """Delete section `key`.
@@ -112,11 +137,31 @@ class Checkpoint(NamedObject):
             yield key
 
     async def items(self) -> AsyncIterator[tuple[bytes, bytes]]:
-        """Yield `(key, data)` for each section, skipping those deleted during the iteration."""
-        for key in await self.keys():
-            data = await self.get(key)
+        """Yield `(key, data)` for each section, skipping those deleted during the iteration.
+
+        Sections are read in pages. An item reflects all writes that completed before the iteration
+        began, and all of this session's. It may miss other changes of the last 10 ms.
+        """
+        sections = ReadAhead[bytes](await self.keys())
+        while sections:
+            if wanted := sections.list_wanted(now()):
+                page = await self._read_page(wanted)
+                sections.fill(page, self._link.connection.core, now())
+            key, data = sections.take()
             if data is not None:
                 yield key, data
+
+    async def _read_page(self, keys: Sequence[bytes]) -> Sequence[bytes | None]:
+        """Return the data of as many leading keys as one read can, or None for a missing first."""
+        while True:
+            try:
+                return await self.read(*map(Range, keys))
+            except Refusal as error:
+                if error.code is CsError.NOT_EXIST and not error.part:
+                    return [None]
+                if error.code not in (CsError.NOT_EXIST, CsError.TOO_BIG) or error.part <= 0:
+                    raise
+                keys = keys[: error.part]
 
     # -- section operations ------------------------------------------------------------------------
 

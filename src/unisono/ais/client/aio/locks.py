@@ -241,7 +241,11 @@ class Lock:
         connection = self._link.connection
         was_lost = connection.run_locked(lambda: connection.core.release_lock(lock_id))
         if not (was_lost or self._holder.is_ancestor()) and self._resource._handle == self._handle:
-            await self._link.release(wire.Unlock(lock_id))
+            unlock = wire.Unlock(lock_id)
+            if self._owns_resource:  # it shares one entry in the log with the `Close`
+                connection.run_locked(lambda: connection.core.defer_release(unlock))
+            else:
+                await self._link.release(unlock)
         if self._owns_resource:
             await self._resource.close()
 
