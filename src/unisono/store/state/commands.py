@@ -79,6 +79,8 @@ class CommandContext(Struct, gc=False):
     """The error message for growth while `is_full` is set."""
     level: int = 0
     """The cluster's format level. Only commands know it."""
+    is_rehearsal: bool = False
+    """Whether the command runs only to see if it would succeed."""
 
 
 class CommandSpec(NamedTuple):
@@ -251,6 +253,23 @@ class ObjectState(Tracked):
         finally:
             journal.undo = CLOSED_UNDO_LOG
         return results
+
+    def rehearse(self, context: CommandContext, check: Callable[[], object]) -> None:
+        """Call a function that runs commands, and undo all of them whether or not it raises.
+
+        This also restores the counters that have no undo records.
+        """
+        object.__setattr__(self, "_context", context)
+        saved = [(fields, fields.copy()) for fields in map(vars, (self, *self._parts))]
+        self._journal.undo = []
+        try:
+            check()
+        finally:
+            self._journal.roll_back()
+            self._journal.undo = CLOSED_UNDO_LOG
+            self.leases.marked.clear()
+            for fields, values in saved:
+                fields.update(values)
 
     def _split_near_quota(self, runs: Iterable[Run], room_bytes: int) -> Iterator[Run]:
         """Yield a run for each command, and check the quota as if it had been sent alone."""

@@ -266,9 +266,8 @@ class DictState(ObjectState):
             check_stored_key(key)
         for key in deletes:
             validate_key(key)
-        for key, revision in required.items():
-            if self._revision_of(key) != revision:
-                return None
+        if self._find_conflict(required) is not None:
+            return None
         for key in puts:
             validate_key(key)
         remaining = {
@@ -277,6 +276,14 @@ class DictState(ObjectState):
             if key in puts or (key in self._items and key not in deletes)
         }
         return self._commit(puts, remaining, [*filter(self._items.__contains__, deletes)])
+
+    def _find_conflict(self, required: dict[StoredKey, int]) -> StoredKey | None:
+        return next((key for key, each in required.items() if self._revision_of(key) != each), None)
+
+    def describe_conflict(self, required: dict[StoredKey, int]) -> str:
+        """Return why `transaction` has returned None."""
+        key = _show_key(self._find_conflict(required) or "")
+        return f"key {key!r:.200} has changed, so the transaction has written nothing"
 
     @command(DictCalls.increment)
     def increment(
@@ -448,6 +455,8 @@ class DictState(ObjectState):
             deletes = [*deletes, *self._make_room(puts, expiries, deletes)]
         has_events = puts or deletes
         revision = history.next_revision(context.token_base) if has_events else history.revision
+        if context.is_rehearsal:  # nothing fails from here on, and the history cannot be undone
+            return revision
         leased = self._measure_leased(changed, deletes) if self._leased_bytes else 0
         if deletes:
             self._discard(deletes)

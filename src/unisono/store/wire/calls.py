@@ -97,7 +97,7 @@ ScanPage: TypeAlias = tuple[list[R], StoredKey | None, int]
 """Some rows, the start of the next page if there is one, and the revision."""
 KeyWrite: TypeAlias = tuple[StoredKey, bytes, int | None, int | None, int | None]
 """A key, its value, the fields of an `Expiry`, and the revision that it must have."""
-Transaction: TypeAlias = tuple[
+KeyChanges: TypeAlias = tuple[
     dict[StoredKey, int], dict[StoredKey, bytes], dict[StoredKey, Expiry], dict[StoredKey, None]
 ]
 """The required revisions, the values to put, the new expiries, and the keys to delete."""
@@ -130,7 +130,7 @@ class DictCalls:
 
     put: CommandType[KeyWrite, int | None] = CommandType()
     update: CommandType[tuple[dict[StoredKey, bytes]], None] = CommandType()
-    transaction: CommandType[Transaction, int | None] = CommandType()
+    transaction: CommandType[KeyChanges, int | None] = CommandType()
     increment: CommandType[tuple[StoredKey, int, int | None, bool], int | None] = CommandType()
     delete: CommandType[tuple[StoredKey, int | None], bool] = CommandType()
     pop: CommandType[tuple[StoredKey], bytes | None] = CommandType()
@@ -265,6 +265,18 @@ class QueueCalls:
 PUT_VALUE = cast("CommandType[tuple[StoredKey, bytes], int | None]", DictCalls.put)
 BEGIN_DELETION = cast("CommandType[tuple[str], Deleted]", DictCalls.delete_prefix)
 RELEASE_UNTOUCHED = cast("CommandType[tuple[int], None]", QueueCalls.release)
+
+Step: TypeAlias = tuple[str, bytes, str, list[Any]]
+"""The kind and the name of an object, and one of its commands with the arguments."""
+
+
+class TransactionCalls:
+    """Implemented in `state.transactions`. The permissions apply to the names in the steps."""
+
+    kind = "transactions"
+    probe: QueryType[tuple[()], None] = QueryType(Need.ANYONE, level=6)
+    commit: CommandType[tuple[list[Step]], list[list[object]]] = CommandType(level=6)
+
 
 # -- The tables of the catalog ---------------------------------------------------------------------
 

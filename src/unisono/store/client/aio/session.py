@@ -267,7 +267,7 @@ class Session(Driver):
             forks.check()
         if len(self._core.writer.queue) >= COMMANDS_WAITING_MAX:
             raise describe_backlog(COMMANDS_WAITING_MAX)
-        if is_fenced and (self.stranded or fences.attached()):
+        if is_fenced and (to.fences or self.stranded or fences.attached()):
             own = to.fences or (fences.adopt(self.stranded) if self.stranded else ())
             to = replace(to, fences=tuple(dict.fromkeys(own + fences.current())))
             if len(to.fences) > messages.FENCES_MAX:

@@ -57,6 +57,7 @@ from unisono.store.wire.calls import (
     Deleted,
     DictCalls,
     Expiry,
+    KeyChanges,
     KeyRow,
     QueryType,
     R,
@@ -308,6 +309,8 @@ class Dict(Generic[K, V]):
     ) -> int | None:
         """Atomically check revisions, and write and delete keys. It may name 10,000 keys.
 
+        This is the short form of `Cluster.transaction`, for one dictionary.
+
         Args:
             require: The `Entry.revision` that each of these keys must have, or 0 if it must be
                 missing.
@@ -323,6 +326,20 @@ class Dict(Generic[K, V]):
         Raises:
             LeaseLost: If one of the leases has ended.
         """
+        try:
+            changes = self._encode_changes(require, put, delete, expire)
+        except ClusterError as error:
+            return self._session.refuse(self._destination, error)
+        to = self._choose_destination(keeps_lease=has_ephemeral_keys(changes))
+        return self._session.write(to, DictCalls.transaction, changes)
+
+    def _encode_changes(
+        self,
+        require: Mapping[K, int] | None = None,
+        put: Mapping[K, V | Put[V]] | None = None,
+        delete: Iterable[K] = (),
+        expire: Mapping[K, float | timedelta] | None = None,
+    ) -> KeyChanges:
         encode_key, put = self._keys.encode_key, put or {}
         check_key_count(len(require or ()) + len(put), len(expire or ()))
         required = {encode_key(key): each for key, each in (require or {}).items()}
@@ -330,12 +347,9 @@ class Dict(Generic[K, V]):
             validate_number("revision", revision, 0)
         expiries: dict[StoredKey, Expiry]
         expiries = {encode_key(x): [_encode_ttl(ttl), None] for x, ttl in (expire or {}).items()}
-        try:
-            puts = self._encode_puts(
-                (key, each.value if isinstance(each, Put) else each) for key, each in put.items()
-            )
-        except ClusterError as error:
-            return self._session.refuse(self._destination, error)
+        puts = self._encode_puts(
+            (key, each.value if isinstance(each, Put) else each) for key, each in put.items()
+        )
         for key, each in put.items():
             if isinstance(each, Put):
                 _, ttl, lease, ephemeral = each
@@ -348,8 +362,7 @@ class Dict(Generic[K, V]):
             if len(deletes) > KEYS_PER_COMMAND_MAX:
                 break
         check_key_count(len(required) + len(puts) + len(deletes), len(expiries))
-        to = self._choose_destination(keeps_lease=[None, SESSION_LEASE] in expiries.values())
-        return self._session.write(to, DictCalls.transaction, (required, puts, expiries, deletes))
+        return required, puts, expiries, deletes
 
     def increment(
         self, key: K, amount: int = 1, *, ttl: float | timedelta | None = None, create: bool = True
@@ -569,6 +582,11 @@ class Dict(Generic[K, V]):
         kind, key, data, revision = row
         value = None if data is None else self._decoder.value(key, data)
         return KeyEvent(kind, self._decoder.key(key), value, revision)
+
+
+def has_ephemeral_keys(changes: KeyChanges) -> bool:
+    """Return True if the connection has to keep its lease after a transaction."""
+    return [None, SESSION_LEASE] in changes[2].values()
 
 
 def _take_page(keys: list[StoredKey], start: int) -> list[StoredKey]:

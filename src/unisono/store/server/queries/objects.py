@@ -12,7 +12,15 @@ from unisono.store.state.commands import QuerySpec
 from unisono.store.state.dictionary import FIRST_REVISION, WatchHistory
 from unisono.store.state.job_rows import READY
 from unisono.store.state.object_table import BUILTIN_TYPES
-from unisono.store.wire.calls import DictCalls, EventPage, Need, QueueCalls, RawEvent, as_row
+from unisono.store.wire.calls import (
+    DictCalls,
+    EventPage,
+    Need,
+    QueueCalls,
+    RawEvent,
+    TransactionCalls,
+    as_row,
+)
 from unisono.store.wire.keys import (
     OneKey,
     Selection,
@@ -144,3 +152,8 @@ async def _wait_for_job(query: Query, names: list[bytes]) -> int:
         await waiter
     await query.take_turn()
     return waiter.result()
+
+
+@answers(TransactionCalls.probe)
+def _probe(_query: Query) -> None:
+    """Do nothing. Below the level of transactions, the query is refused."""
