@@ -6,7 +6,6 @@ use it, so a stored value that breaks such a constraint can still be read and co
 """
 
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from functools import partial, reduce
 from importlib import import_module
@@ -16,31 +15,28 @@ from types import NoneType, UnionType
 from typing import (
     Annotated,
     Any,
-    ClassVar,
     Final,
     Literal,
     TypeAlias,
-    TypeVar,
     Union,
     get_args,
     get_origin,
-    get_type_hints,
 )
 
 import msgspec
 
+from unisono.store.wire.declared_types import (
+    is_model,
+    is_record,
+    list_fields,
+    list_pydantic_rules,
+    unwrap,
+)
 from unisono.store.wire.plain_values import ATOMS, RICH_SCALARS
 
 Check: TypeAlias = Callable[[Any], object]
 """Raises an exception if a value breaks a constraint."""
-_PYDANTIC_PACKAGES: Final = frozenset({"annotated_types", "pydantic"})
 _BUILT_INS: Final = ATOMS | RICH_SCALARS | {list, tuple, set, frozenset, dict, bytearray}
-_QUALIFIERS: Final = frozenset({"Final", "Required", "NotRequired", "ReadOnly"})
-
-
-def is_model(kind: Any) -> bool:
-    """Return True if `kind` is a pydantic model class."""
-    return hasattr(kind, "model_validate") and hasattr(kind, "model_dump")
 
 
 def compile_check(type_: Any) -> Check | None:
@@ -74,11 +70,11 @@ class _Compiler:
         if origin is Union or origin is UnionType:
             members = [(each, inner(each)) for each in arguments]
             return partial(_check_union, members) if any(x for _, x in members) else None
-        if (wrapped := _unwrap(type_)) is not type_:
+        if (wrapped := unwrap(type_)) is not type_:
             return self._allow_recursion(type_, in_model, lambda: [inner(wrapped)])
         if not isinstance(origin, type):
             return None
-        if _is_record(origin):
+        if is_record(origin):
             compile_fields = partial(self._compile_record, type_, in_model=in_model)
             return self._allow_recursion(type_, in_model, compile_fields)
         checks = [inner(each) for each in arguments if each is not ...]
@@ -106,7 +102,7 @@ class _Compiler:
         if not in_model and is_dataclass(kind) and hasattr(kind, "__pydantic_validator__"):
             self.has_constraints = True
             checks.append(_check_pydantic_dataclass)
-        for name, hint in _list_fields(type_).items():
+        for name, hint in list_fields(type_).items():
             if check := self.compile(hint, in_model=in_model or is_model(kind)):
                 checks.append(partial(_check_field, name, check))
         return checks
@@ -117,7 +113,7 @@ class _Compiler:
         checks: list[Check] = []
         if in_model:
             checks += [partial(_check_meta, x) for x in metadata if isinstance(x, msgspec.Meta)]
-        elif rules := [x for each in metadata for x in _list_pydantic_rules(each)]:
+        elif rules := [x for each in metadata for x in list_pydantic_rules(each)]:
             shape: Any = Annotated[(_simplify(type_), *rules)]
             checks.append(import_module("pydantic").TypeAdapter(shape).validate_python)
         self.has_constraints |= bool(checks)
@@ -127,68 +123,6 @@ class _Compiler:
 # -- Reading types ---------------------------------------------------------------------------------
 
 
-def _unwrap(type_: Any) -> Any:
-    """Return what a NewType, an alias or a qualifier such as `Final` stands for, or `type_`."""
-    origin = get_origin(type_) or type_
-    if getattr(origin, "_name", None) in _QUALIFIERS and origin is not type_:
-        return get_args(type_)[0]
-    if type(origin).__name__ == "TypeAliasType":  # of either `typing` or `typing_extensions`
-        bindings = dict(zip(origin.__type_params__, get_args(type_), strict=False))
-        return _substitute(origin.__value__, bindings)
-    return getattr(type_, "__supertype__", type_)
-
-
-def _is_record(kind: type) -> bool:
-    markers = "__struct_fields__", "__attrs_attrs__", "__total__", "_fields"
-    return is_dataclass(kind) or is_model(kind) or any(hasattr(kind, x) for x in markers)
-
-
-def _list_fields(type_: Any) -> dict[str, Any]:
-    """Return the type of each field of a record, with all of its constraints as annotations."""
-    kind: Any = get_origin(type_) or type_
-    if is_model(kind):
-        return {
-            name: Annotated[(each.annotation, None, *each.metadata)]
-            for name, each in kind.model_fields.items()
-        }
-    hints: dict[str, Any] = {}
-    with suppress(NameError):  # only pydantic can resolve it, and so it is inside a model
-        hints = get_type_hints(kind, include_extras=True)
-    for each in fields(kind) if is_dataclass(kind) else ():
-        if each.name in hints and _list_pydantic_rules(each.default):
-            hints[each.name] = Annotated[hints[each.name], each.default]
-    bindings = _bind_parameters(type_)
-    return {
-        name: _substitute(hint, bindings)
-        for name, hint in hints.items()
-        if get_origin(hint) is not ClassVar
-    }
-
-
-def _bind_parameters(type_: Any) -> dict[Any, Any]:
-    kind = get_origin(type_) or type_
-    own = dict(zip(getattr(kind, "__parameters__", ()), get_args(type_), strict=False))
-    inherited: dict[Any, Any] = {}
-    for base in getattr(kind, "__orig_bases__", ()):
-        inherited |= {x: _substitute(hint, own) for x, hint in _bind_parameters(base).items()}
-    return inherited | own
-
-
-def _substitute(hint: Any, bindings: dict[Any, Any]) -> Any:
-    if isinstance(hint, TypeVar):
-        return bindings.get(hint, hint.__bound__ or Any)
-    if get_origin(hint) and (parameters := getattr(hint, "__parameters__", ())):
-        return hint[tuple(_substitute(each, bindings) for each in parameters)]
-    return hint
-
-
-def _list_pydantic_rules(annotation: Any) -> list[Any]:
-    packages = {each.__module__.partition(".")[0] for each in type(annotation).__mro__}
-    if packages.isdisjoint(_PYDANTIC_PACKAGES):
-        return [annotation] if hasattr(annotation, "__get_pydantic_core_schema__") else []
-    return [*getattr(annotation, "metadata", [annotation])]  # a `Field` has a list of them
-
-
 def _simplify(type_: Any) -> Any:
     """Return a type without its parts, which have their own checks and may be msgspec's."""
     origin = get_origin(type_) or type_
@@ -196,7 +130,7 @@ def _simplify(type_: Any) -> Any:
         return _simplify(get_args(type_)[0])
     if origin is Union or origin is UnionType:
         return reduce(or_, map(_simplify, get_args(type_)))
-    if (wrapped := _unwrap(type_)) is not type_:
+    if (wrapped := unwrap(type_)) is not type_:
         return _simplify(wrapped)
     return origin if origin in _BUILT_INS else Any
 
@@ -209,7 +143,7 @@ def _is_instance(value: Any, type_: Any) -> bool:
         return any(_is_instance(value, each) for each in arguments)
     if origin is Literal:
         return value in arguments
-    if (wrapped := _unwrap(type_)) is not type_:
+    if (wrapped := unwrap(type_)) is not type_:
         return _is_instance(value, wrapped)
     if origin is Any or not isinstance(origin, type):
         return True

@@ -36,7 +36,7 @@ from types import NoneType
 from typing import Any, Final
 from uuid import UUID
 
-from msgspec import DecodeError, Raw, msgpack
+from msgspec import DecodeError, Raw, ValidationError, msgpack
 
 from unisono._base.errors import ClusterError, CsError, UsageError, WireError
 from unisono.store.limits import (
@@ -98,6 +98,11 @@ def pack(value: Any, depth: int = PLAIN_DEPTH_MAX) -> Any:
     return msgpack.Ext(TUPLE_CODE, encode(items)) if type(value) is tuple else items
 
 
+def pack_tuple(items: Sequence[Any]) -> msgpack.Ext:
+    """Mark a tuple whose items have been packed. Raises what `encode_native` does."""
+    return msgpack.Ext(TUPLE_CODE, encode_native(items))
+
+
 def _pack_key(key: Any, depth: int) -> Any:
     if type(key) in ATOMS:
         return key
@@ -116,47 +121,57 @@ def encode_value(value: Any) -> bytes:
     """
     kind = type(value)
     try:
-        if kind is dict or kind is list or kind is tuple:
-            marked: list[object] = []
-            if _add_small(value, 0, marked) <= UNCHECKED_BYTES_MAX:
-                if kind is not tuple:
-                    return _encode(pack(value) if marked else value)
-                items = pack([*value]) if marked else value
-                return _encode(msgpack.Ext(TUPLE_CODE, _encode(items)))
-        elif kind in _FIXED_WIDTH or (kind in _STRINGS and len(value) <= OPERATION_BYTES_MAX):
-            return _encode(value)
+        if kind is str or kind is bytes:
+            if len(value) <= OPERATION_BYTES_MAX:
+                return encode_native(value)
+        elif kind is dict or kind is list:
+            if (size := _add_small(value, 0)) <= UNCHECKED_BYTES_MAX:
+                data = encode_native(value if type(size) is int else pack(value))
+                if len(data) <= UNCHECKED_BYTES_MAX:  # or else readers look at its keys
+                    return data
+        elif kind is int or kind in _FIXED_WIDTH:
+            return encode_native(value)
+        elif kind is tuple and (size := _add_small(value, 0)) <= UNCHECKED_BYTES_MAX:
+            data = encode_native(pack_tuple(value if type(size) is int else pack([*value])))
+            if len(data) <= UNCHECKED_BYTES_MAX:
+                return data
     except (OverflowError, UnicodeEncodeError):  # a big integer has yet to be measured
         pass
     return encode_plain(value, scans=UNCHECKED_BYTES_MAX)
 
 
-def _add_small(container: Any, size: int, marked: list[object]) -> int:
+def _add_small(container: Any, size: float) -> float:
     """Return `size` plus that of `container`, or too much if it needs `encode_plain`.
 
-    The scalars that need `pack` are added to `marked`. Counting upwards allocates no integers.
+    The result is a float if it needs `pack`. Counting upwards allocates no integers.
     """
     if (size := size + len(container)) > UNCHECKED_BYTES_MAX:
         return size
     if type(container) is dict:
-        for key in container:
-            if type(key) is not str:
-                return UNCHECKED_BYTES_MAX + 1
-            size += len(key)
-        container = container.values()
+        for key, each in container.items():
+            if type(key) is str:
+                size += len(key)
+            elif type(key) is not int:
+                return inf
+            if (kind := type(each)) is str:
+                size += len(each)
+            elif not (kind is int or kind in _FIXED_WIDTH):
+                size = _add_other(each, size)
+        return size
     for each in container:
-        if (kind := type(each)) is str:
+        if type(each) is str:
             size += len(each)
-        elif kind is int or kind in _FIXED_WIDTH:
-            continue
-        elif kind is list or kind is dict:
-            size = _add_small(each, size + _NESTING_BYTES, marked)
-        elif kind is bytes:
-            size += len(each)
-        elif kind in RICH_SCALARS and kind is not Decimal:  # only that can have any size
-            marked.append(each)
-        else:
-            return UNCHECKED_BYTES_MAX + 1
+        elif type(each) not in _FIXED_WIDTH:
+            size = _add_other(each, size)
     return size
+
+
+def _add_other(value: Any, size: float) -> float:
+    if (kind := type(value)) is list or kind is dict:
+        return _add_small(value, size + _NESTING_BYTES)
+    if kind is bytes:
+        return size + len(value)
+    return float(size) if kind in _SHORT_SCALARS else inf
 
 
 def encode_plain(
@@ -176,7 +191,7 @@ def encode_plain(
     """
     needs: set[str] = set()
     if (kind := type(value)) in _CONTAINERS:
-        _measure(value, depth, room, needs)
+        measure_container(value, depth, room, needs)
     elif measure_scalar(value) > room:
         raise describe_excess()
     elif kind not in ATOMS:
@@ -191,10 +206,10 @@ def encode_plain(
 
 def check_size(container: Any, depth: int = PLAIN_DEPTH_MAX) -> None:
     """Raise what `encode_plain` does if a container's plain parts are too large or too deep."""
-    _measure(container, depth, OPERATION_BYTES_MAX, set())
+    measure_container(container, depth, OPERATION_BYTES_MAX, set())
 
 
-def _measure(container: Any, depth: int, room: int, needs: set[str]) -> int:
+def measure_container(container: Any, depth: int, room: int, needs: set[str]) -> int:
     """Return `room` less the least that `container` takes, and note which further walks it needs.
 
     This must come before those, and stop once there is no room: a value can contain one object many
@@ -209,7 +224,7 @@ def _measure(container: Any, depth: int, room: int, needs: set[str]) -> int:
         for key in container:
             if type(key) is not str:  # only such keys can be made to collide
                 needs.add("scan")
-                left = _measure([*container], depth, room, needs)
+                left = measure_container([*container], depth, room, needs)
                 break
             left -= len(key)
         room, container = left, container.values()
@@ -222,7 +237,7 @@ def _measure(container: Any, depth: int, room: int, needs: set[str]) -> int:
         elif kind is int:
             room -= each.bit_length() >> 3
         elif kind in _CONTAINERS:
-            room = _measure(each, depth - 1, room, needs)
+            room = measure_container(each, depth - 1, room, needs)
         elif kind not in ATOMS:
             needs.add("pack")
             if (room := room - measure_scalar(each)) < 0:  # a Decimal takes long to measure
@@ -272,7 +287,8 @@ class _Escaped:
         self.extension = msgpack.Ext(code, data)
 
 
-_encode: Final = msgpack.Encoder(enc_hook=lambda escaped: escaped.extension).encode
+encode_native: Final = msgpack.Encoder(enc_hook=lambda escaped: escaped.extension).encode
+"""Like `encode`, but raises OverflowError or UnicodeEncodeError for what needs an extension."""
 
 
 def encode(packed: Any) -> bytes:
@@ -281,9 +297,9 @@ def encode(packed: Any) -> bytes:
     The argument is not validated. A tuple that has not been packed is encoded as a list.
     """
     try:
-        return _encode(packed)
+        return encode_native(packed)
     except (OverflowError, UnicodeEncodeError):
-        return _encode(_escape(packed))
+        return encode_native(_escape(packed))
 
 
 def _escape(packed: Any) -> Any:
@@ -395,6 +411,7 @@ _SCALAR_FORMATS_BY_CODE: Final = {
 }
 RICH_SCALARS: Final = frozenset(_SCALAR_FORMATS)
 _SCALARS: Final = ATOMS | RICH_SCALARS
+_SHORT_SCALARS: Final = RICH_SCALARS - {Decimal}
 
 
 def encode_scalar(value: Any) -> tuple[int, bytes]:
@@ -435,6 +452,7 @@ _TOO_COSTLY: Final = (
     "nested too deeply for their size: split the command"
 )
 _split_array: Final = msgpack.Decoder(list[Raw]).decode
+_decode_flat: Final = msgpack.Decoder(list[int | float | str | bool | None]).decode
 
 
 def check_client_batch(runs: bytes) -> None:
@@ -468,8 +486,12 @@ def check_written(data: bytes, small_bytes: int = SMALL_BYTES) -> None:
         raise UsageError(f"the value cannot be replicated: {error}") from error
 
 
-def _scan(data: bytes, small_bytes: int, items_left: float, bytes_left: float) -> list[list[Raw]]:
-    """Return the keys of each large map, parents first. Repeated keys are included."""
+def _scan(data: bytes, small_bytes: int, items_left: float, bytes_left: float) -> list[list[Any]]:
+    """Return the keys of each large map, parents first, as atoms or else all as `Raw`.
+
+    Repeated keys are included.
+    """
+    is_counting = items_left < inf
     maps, pending = [], [(memoryview(data), DECODED_DEPTH_MAX)]
     while pending:
         part, depth = pending.pop()
@@ -485,10 +507,13 @@ def _scan(data: bytes, small_bytes: int, items_left: float, bytes_left: float) -
         items_left, bytes_left = items_left - count, bytes_left - len(part)
         if items_left < 0 or bytes_left < 0:
             raise WireError(_TOO_COSTLY)
-        items = _split_array(_array_header(count) + part[start:] if is_map else part)
+        array = _array_header(count) + part[start:] if is_map else part
+        items = _split_atoms(array) or _split_array(array)
         if is_map:
             maps.append(items[::2])
-        for raw in items:
+        if not items or type(items[0]) is not Raw:
+            continue
+        for raw in items if is_counting else [each for each in items if len(each) > small_bytes]:
             item = memoryview(raw)
             if item[0] in _MAY_CONTAIN_ITEMS:
                 if len(item) > small_bytes:
@@ -498,6 +523,14 @@ def _scan(data: bytes, small_bytes: int, items_left: float, bytes_left: float) -
     if items_left < 0:
         raise WireError(_TOO_COSTLY)
     return maps
+
+
+def _split_atoms(array: bytes | memoryview) -> list[Any]:
+    """Return the items of an array that needs no further look, or else nothing."""
+    try:
+        return _decode_flat(array)
+    except ValidationError:
+        return []
 
 
 def _unwrap_tuple(extension: memoryview) -> memoryview:
@@ -514,13 +547,21 @@ def _array_header(count: int) -> bytes:
     return b"\xdd" + count.to_bytes(4)
 
 
-def _check_keys(encoded: Sequence[Any]) -> None:
+def _decode_keys(encoded: list[Any]) -> list[Any]:
+    header = _array_header(len(encoded))
+    if atoms := _split_atoms(header + b"".join(encoded)):
+        return atoms
     # Each key gets a map of its own, because an array is a tuple only where it is a key.
     maps = b"\x81" + b"\xc0\x81".join(encoded) + b"\xc0"
-    keys = [*chain.from_iterable(decode_unchecked(_array_header(len(encoded)) + maps))]
+    return [*chain.from_iterable(decode_unchecked(header + maps))]
+
+
+def _check_keys(found: list[Any]) -> None:
+    encoded = found if found and type(found[0]) is Raw else []
+    keys = _decode_keys(encoded) if encoded else found
     if _STRINGS.issuperset(map(type, keys)):  # their hashes are salted
         return
-    hashes = [hash(key) & _UNSIGNED for key in keys]
+    hashes = [*map(hash, keys)]
     slots = _TABLE_SLOTS_MIN
     while True:  # a dict doubles whenever it is two thirds full
         count = slots * 2 // 3
@@ -535,13 +576,16 @@ def _fill_table(slots: int, hashes: list[int], keys: list[Any], encoded: Sequenc
     table, mask = [-1] * slots, slots - 1
     probes_left = PROBES_PER_KEY_MAX * len(hashes)
     for index, code in enumerate(hashes):
-        slot, perturb = code & mask, code
+        if table[slot := code & mask] < 0:
+            table[slot] = index
+            continue
+        perturb = code & _UNSIGNED
         while (other := table[slot]) >= 0:
             probes_left -= 1
             if probes_left < 0:
                 raise WireError(_COLLISION)
             if hashes[other] == code:
-                size = max(len(encoded[other]), len(encoded[index]))
+                size = max(len(encoded[other]), len(encoded[index])) if encoded else 0
                 _check_distinct(keys[other], keys[index], size)
             perturb >>= _PERTURB_SHIFT
             slot = (5 * slot + perturb + 1) & mask

@@ -12,18 +12,19 @@ of a dict, `1` versus `1.0`, a UTC offset, trailing zeros. Compare values after 
 
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sized
-from dataclasses import fields, is_dataclass
 from enum import Enum
 from functools import cache, cached_property, lru_cache
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Final, cast, get_args
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import msgspec
 from msgspec import UNSET, Struct
 
 from unisono._base.errors import UsageError, WireError
 from unisono.store.limits import OPERATION_BYTES_MAX, PLAIN_DEPTH_MAX
-from unisono.store.wire.constraints import Check, compile_check, has_constraints, is_model
+from unisono.store.wire.constraints import Check, compile_check, has_constraints
+from unisono.store.wire.declared_types import is_model, list_attributes, list_copied_fields
+from unisono.store.wire.exact_values import ExactEncoder
 from unisono.store.wire.keys import StoredKey, decode_key, encode_key
 from unisono.store.wire.plain_values import (
     ATOMS,
@@ -90,7 +91,7 @@ class Codec:
                 key if type(key) is text else _encode_key(schema, key, is_stored=True)
             )
             self.decode_key = lambda stored: schema.from_plain(decode_key(stored))
-            self.encode = lambda x: encode_value(x if type(x) is atom else schema.to_plain(x))
+            self.encode = lambda x: encode_value(x) if type(x) is atom else schema.encode(x)
             self.decode = lambda data: schema.from_plain(decode_value(data))
 
 
@@ -145,6 +146,21 @@ class Schema:
     @cached_property
     def _check(self) -> Check | None:
         return compile_check(self._type)
+
+    def encode(self, value: Any) -> bytes:
+        """Return `encode_value(self.to_plain(value))`, in fewer steps if nothing is converted."""
+        try:
+            exact = ExactEncoder(self._type, value)
+            if not exact.needs_reader and self._check is None:
+                return exact.data
+            parsed = self.from_plain(decode_unchecked(exact.data))
+            if self._check is not None:
+                self._check(parsed)
+            if ExactEncoder(self._type, parsed).data == exact.data:
+                return exact.data
+        except Exception:  # noqa: BLE001  # `to_plain` converts the value, or explains why not
+            pass
+        return encode_value(self.to_plain(value))
 
     def to_plain(self, value: Any, *, is_stored: bool = True) -> Any:
         """Return the plain form of `value`. Raises UsageError if it is not of this type.
@@ -283,7 +299,7 @@ class _Flattener:
         kind: Any = type(value)
         if _is_model_class(kind):
             extra = value.__pydantic_extra__ or {}
-            items: Any = [*map(vars(value).get, _list_copied_fields(kind)), *extra.values()]
+            items: Any = [*map(vars(value).get, list_copied_fields(kind)), *extra.values()]
         else:
             items = value if isinstance(value, deque) else _open_fields(value)
         if isinstance(items, (*_CONTAINERS, deque)) and depth > 0:
@@ -298,26 +314,6 @@ class _Flattener:
             raise describe_excess()
 
 
-@lru_cache(maxsize=1_024)
-def _list_copied_fields(model: Any) -> tuple[str, ...]:
-    """Return the fields that a pydantic model dumps as they are. Others may hold anything."""
-
-    def has_serializer(annotation: Any) -> bool:
-        is_serializer = type(annotation).__name__ in {"PlainSerializer", "WrapSerializer"}
-        return is_serializer or any(map(has_serializer, get_args(annotation)))
-
-    decorators = model.__pydantic_decorators__
-    custom = {name for each in decorators.field_serializers.values() for name in each.info.fields}
-    if decorators.model_serializers or "*" in custom:
-        return ()
-    return tuple(
-        name
-        for name, field in model.__pydantic_fields__.items()
-        if not (name in custom or field.exclude or getattr(field, "exclude_if", None))
-        and not any(map(has_serializer, (field.annotation, *field.metadata)))
-    )
-
-
 def _open_record(value: Any) -> Any:
     """Return the fields of a record as a container, or `value` if it is one already."""
     kind: Any = type(value)
@@ -325,7 +321,7 @@ def _open_record(value: Any) -> Any:
         return value
     if isinstance(value, Struct):
         return _open_struct(value)
-    if (names := _list_attributes(kind)) is None:
+    if (names := list_attributes(kind)) is None:
         if isinstance(value, Mapping):
             return value
         raise UsageError(
@@ -333,16 +329,6 @@ def _open_record(value: Any) -> Any:
             "class or a pydantic model"
         )
     return {name: each for name in names if (each := getattr(value, name, UNSET)) is not UNSET}
-
-
-@lru_cache(maxsize=1_024)
-def _list_attributes(kind: Any) -> tuple[str, ...] | None:
-    """Return the names of the fields of a dataclass or an attrs class, or None for other types."""
-    if is_dataclass(kind):
-        return tuple(each.name for each in fields(kind))
-    if hasattr(kind, "__attrs_attrs__"):
-        return tuple(each.name for each in kind.__attrs_attrs__)
-    return None
 
 
 def _open_struct(value: Struct) -> dict[str, Any] | list[Any]:
@@ -414,7 +400,7 @@ def _compare_fields(value: Any, parsed: Any, written: dict[Any, Any], read: dict
         else:
             return "." + next(str(name) for name in written if name not in read)
     kind, declared = type(value), cast("Any", type(parsed))
-    if kind is not declared and _list_attributes(declared) is not None:
+    if kind is not declared and list_attributes(declared) is not None:
         for name in _list_instance_attributes(value):  # a subclass need not declare its fields
             if not (name.startswith("_") or hasattr(parsed, name) or _is_cached(kind, name)):
                 return f".{name}"
@@ -444,7 +430,7 @@ def _open_fields(value: Any) -> Any:
     kind: Any = type(value)
     if isinstance(value, _CONTAINERS):
         return value
-    if isinstance(value, Struct) or _list_attributes(kind) is not None:
+    if isinstance(value, Struct) or list_attributes(kind) is not None:
         return _open_record(value)
     if _is_model_class(kind):
         if kind.__pydantic_root_model__:
