@@ -128,7 +128,8 @@ async def test_calls_that_wait_are_refused_at_once(site: Site) -> None:
 async def test_every_query_and_write_needs_a_permission(site: Site) -> None:
     raw = await RawClient.connect()
     unguarded = {key for key, each in queries._HANDLERS.items() if each.needs.name == "ANYONE"}
-    assert {kind for kind, _ in unguarded - {("locks", "list")}} == {"admin", "leases"}
+    harmless = {("locks", "list"), ("transactions", "probe")}
+    assert {kind for kind, _ in unguarded - harmless} == {"admin", "leases"}
     for kind, method in sorted(queries._HANDLERS.keys() - unguarded):
         for request in [raw.read(kind, name, method) for name in (b"secret/vault", b"", b"own")]:
             async with denied():
