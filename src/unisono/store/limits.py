@@ -68,7 +68,9 @@ TABLE_BYTES_MIN: Final = 2 * MIB
 OBJECT_BYTES: Final = 768
 """What an empty object counts against the quota besides its name, which is stored twice."""
 CLOCK_BYTES: Final = 8 * KIB
-"""What an object counts in addition while it has timers, since it then cannot be packed."""
+"""What an object counts in addition while it has its own clock, since it cannot be packed."""
+SCHEDULE_BYTES: Final = 256
+"""What it counts instead while its timers follow the store's clock."""
 PACKED_BYTES_MAX: Final = 16 * KIB
 """Size up to which an idle object is kept in encoded form."""
 UNPACKED_OBJECTS_MAX: Final = 1_024

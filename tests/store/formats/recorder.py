@@ -44,6 +44,7 @@ from unisono.store.state.catalog import FORMAT, Catalog, CatalogHeader
 from unisono.store.state.lease_records import LeaseRecord
 from unisono.store.state.lock_table import Row
 from unisono.store.state.object_table import BUILTIN_TYPES, ObjectRecord
+from unisono.store.state.store_clock import ClockRecord
 from unisono.store.wire import messages as client_messages
 from unisono.store.wire import payloads
 from unisono.store.wire.keys import encode_key
@@ -76,7 +77,7 @@ def describe_layouts() -> list[str]:
         *(messages.Message, Trailer),
         *(client_messages.FromClient, client_messages.FromMember, StoreStatus),
         operations.Operation,
-        *(LeaseRecord, CatalogHeader, ObjectRecord, Row),
+        *(LeaseRecord, CatalogHeader, ClockRecord, ObjectRecord, Row),
         *(
             records.Manifest,
             SnapshotHeader,

@@ -29,7 +29,7 @@ def test_every_type_is_deleted_at_the_quota(monkeypatch: pytest.MonkeyPatch) -> 
                 assert (await client.delete(each.name), await client.delete(each.name)) == (1, 0)
             await asyncio.sleep(0.5)
             assert (await node.admin.objects(), (await node.admin.quota()).used_bytes) == ((), 0)
-            assert not node._route.member.key_expiry._clocks
+            assert not node._route.member.key_expiry.tickers
             assert await (await client.open("dict", Counter)).add() == 1
             assert await (await client.open("counter", Set)).add(1)
 

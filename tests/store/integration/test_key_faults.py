@@ -17,7 +17,7 @@ from tests.store.support.lab import (
 )
 from tests.support.empty_backup import restore_empty
 from unisono import Compacted, Dict, KeyEvent, UsageError
-from unisono.store.server import key_expiry
+from unisono.store.server import ticker
 from unisono.store.state import timers
 
 
@@ -132,7 +132,7 @@ def test_ttl_runs_out_across_reboots(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, checkpoint_seconds: int, restarts: int
 ) -> None:
     """No run is as long as the TTL, and in the second case none reaches a regular checkpoint."""
-    monkeypatch.setattr(key_expiry, "CLOCK_CHECKPOINT_SECONDS", checkpoint_seconds)
+    monkeypatch.setattr(ticker, "CLOCK_CHECKPOINT_SECONDS", checkpoint_seconds)
 
     async def work(members: Members) -> None:
         async with open_items(members) as items:

@@ -13,7 +13,8 @@ from unisono.store.state import dictionary, tables, timers
 from unisono.store.state.catalog import Catalog
 from unisono.store.state.dictionary import DictState
 from unisono.store.state.operations import SetQuota, Tick
-from unisono.store.state.timers import Timers
+from unisono.store.state.store_clock import STORE_CLOCK
+from unisono.store.state.timers import Clock
 from unisono.store.wire.keys import HEADER, encode_key
 from unisono.store.wire.plain_values import decode, encode
 
@@ -167,11 +168,11 @@ class Comparison:
         self.call(("set_limits", model.keys_max, None, model.evicts))
 
     def tick(self) -> None:
-        items = self.log.items
+        clock = self.log.catalogs[0].objects.clock
         self.now += self.random.choice([1, 60, 101])
-        tick = Tick(NAME, items.timers.tick_id, self.now, items.timers.serial, 0)
+        tick = Tick(STORE_CLOCK, clock.tick_id, self.now, clock.serial, 0)
         self.log.append(tick)
-        self.log.append(Tick(NAME, tick.previous, self.now + 999, tick.serial, 0))  # outdated
+        self.log.append(Tick(tick.name, tick.previous, self.now + 999, tick.serial, 0))  # outdated
         self.model.tick(self.now)
 
     def transfer(self) -> None:
@@ -368,8 +369,8 @@ BUGS = {
         lambda f, self, events, base: f(self, ("delete", *events[1:]), base),
     ),
     "outdated tick counts": _wrap(
-        Timers,
-        "advance",
+        Clock,
+        "accept",
         lambda f, self, tick, *rest: f(
             self, Tick(NAME, self.tick_id, tick.clock_ms, tick.serial, 0), *rest
         ),

@@ -21,7 +21,8 @@ from unisono.store.state.catalog import Catalog
 from unisono.store.state.commands import TABLE_COMMANDS
 from unisono.store.state.lease_records import LeaseRecord
 from unisono.store.state.object_table import BUILTIN_TYPES
-from unisono.store.state.operations import ClientWrite, Connect, Expire
+from unisono.store.state.operations import ClientWrite, Connect, Expire, Tick
+from unisono.store.state.store_clock import STORE_CLOCK
 from unisono.store.wire.plain_values import check_client_batch, encode, pack
 
 MEMBER = b"member"
@@ -153,6 +154,10 @@ class Fuzzer:
             self.apply(Expire(catalog.view_index, ((lease.id, lease.renewed_at),)))
         elif random.random() < 0.01:
             self.start_view()
+        elif random.random() < 0.05:
+            clock = catalog.objects.clock
+            clock_ms = clock.clock_ms + random.choice((0, 1, 1_000, 10**7))
+            self.apply(Tick(STORE_CLOCK, clock.tick_id, clock_ms, clock.serial, 0))
         else:
             kind, name, runs = self.commands()
             data = bytearray(encode(runs))

@@ -18,6 +18,7 @@ from unisono.store.server.watches import read_changes
 from unisono.store.state import heap, object_table, tables
 from unisono.store.state.catalog import Catalog
 from unisono.store.state.operations import Delete, Evict, Expire, SetQuota, Tick
+from unisono.store.state.store_clock import STORE_CLOCK
 
 
 @pytest.fixture(autouse=True)
@@ -129,7 +130,7 @@ def fill(kind: str, count: int = ITEMS) -> Requests:
         keys = [f"{number * 7919 % count:032}" for number in range(first, first + 100)]
         log.call(*map(FILLS[kind], keys), kind=kind)
     for _ in range(0, count, limits.TIMERS_PER_STEP_MAX):
-        log.append(Tick(NAME, 0, 0, count, 0))
+        log.append(Tick(STORE_CLOCK, 0, 0, count, 0))
     if kind == "Dict":
         log.catalogs[0]._drop_history(NAME)
     return log
@@ -194,9 +195,9 @@ def test_idle_member_frees_a_cleared_dict(monkeypatch: pytest.MonkeyPatch) -> No
 def test_repeated_tick_continues_an_expiry_without_moving_the_clock() -> None:
     step = limits.TIMERS_PER_STEP_MAX
     log = fill("Dict", 2 * step)
-    log.append(Tick(NAME, 0, 10**6, 0, 0))
+    log.append(Tick(STORE_CLOCK, 0, 10**6, 0, 0))
     assert log.items.count("") == 2 * step
-    tick = Tick(NAME, log.items.timers.tick_id, 10**6, 0, 0)
+    tick = Tick(STORE_CLOCK, log.catalogs[0].objects.clock.tick_id, 10**6, 0, 0)
     for left in step, 0:
         log.append(tick)
         assert (log.items.count(""), log.has_yielded) == (left, True)

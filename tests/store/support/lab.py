@@ -14,6 +14,7 @@ from unisono.replication.protocol.log import LogEntry, ViewRecord
 from unisono.store.state.catalog import Catalog
 from unisono.store.state.leases import derive_verifier
 from unisono.store.state.operations import ClientWrite, Connect, Tick, encode_operation
+from unisono.store.state.store_clock import STORE_CLOCK
 from unisono.store.wire.payloads import Failure, decode_error, decode_results, join_runs
 from unisono.store.wire.plain_values import encode, pack
 from unisono.testing import Cluster, Process
@@ -113,11 +114,11 @@ def restore(recipient: Catalog, donor: Catalog) -> None:
 class Requests:
     """Feeds the same entries to several catalogs."""
 
-    def __init__(self, count: int = 1) -> None:
+    def __init__(self, count: int = 1, *, level: int = LEVELS.high) -> None:
         self.catalogs = [Catalog() for _ in range(count)]
         self.index = self._number = 0
         self.has_yielded = False
-        self.view()
+        self.view(level=level)
         self.append(Connect(CLIENT, 0, 1, 8.0))
 
     @property
@@ -137,7 +138,10 @@ class Requests:
             self.has_yielded = catalog.apply(entry).is_expensive
 
     def tick(self, clock_ms: int, serial: int = 2**62) -> None:
-        self.append(Tick(NAME, self.items.timers.tick_id, clock_ms, serial, 0))
+        """Tick the store's clock or, below its level, that of `NAME`."""
+        clock = self.catalogs[0].objects.clock
+        name, clock = (STORE_CLOCK, clock) if clock.is_active else (NAME, self.items.timers)
+        self.append(Tick(name, clock.tick_id, clock_ms, serial, 0))
 
     def call(self, *calls: tuple[Any, ...], kind: str = "Dict", name: bytes = NAME) -> list[Any]:
         """Execute one batch. Return its results, with the names of errors in their place."""

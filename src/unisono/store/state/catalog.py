@@ -11,13 +11,14 @@ member. A client's write arrives as a `ClientWrite`, and takes these steps:
 5. The session keeps the outcome until the client has acknowledged it.
 
 The other operations come from the members, which watch the time: they renew and expire leases, and
-advance the clocks of objects.
+advance the clock of the timers.
 
 The catalog performs no I/O and calls nothing outside itself. It returns `effects` instead.
 """
 
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice
+from math import inf
 from typing import Any, Final, NamedTuple, assert_never
 
 from msgspec import DecodeError, Struct, msgpack
@@ -70,6 +71,8 @@ from unisono.store.state.operations import (
     Capacity,
     ClientWrite,
     Connect,
+    Conversion,
+    ConvertClocks,
     Delete,
     DismissClient,
     EndDelay,
@@ -85,6 +88,9 @@ from unisono.store.state.operations import (
     decode_entry,
 )
 from unisono.store.state.revocations import Revocations
+from unisono.store.state.store_clock import STORE_CLOCK, STORE_CLOCK_LEVEL, plan_visit
+from unisono.store.state.tables import UNSET
+from unisono.store.state.timers import Timers
 from unisono.store.wire.calls import LeaseCalls, LockCalls, ObjectCalls, QueueCalls
 from unisono.store.wire.payloads import (
     Failure,
@@ -103,17 +109,22 @@ _HEADER_TAG: Final = b"H"
 _LOCKS_TAG: Final = b"L"
 _LEASE_TAG: Final = b"E"
 _EXPIRIES_TAG: Final = b"X"
+_CLOCK_TAG: Final = b"C"
 _HISTORY_SHARE: Final = 8
 """The watch histories get this fraction of the budget, in addition to it."""
 _HISTORIES_DROPPED_MAX: Final = 8
 """The number of idle watch histories that one change may discard."""
 _OBJECT_COST: Final = 16
-"""The number of holdings that take as long to remove as an object takes to unpack and visit."""
+"""The number of holdings or timers that take as long as unpacking and visiting an object."""
 _HOLDINGS_SEARCHED_MAX: Final = 32
 """The number of a session's latest holdings among which a write looks for a reserved job."""
 _TABLE_KINDS: Final = frozenset({LockCalls.kind, LeaseCalls.kind, ObjectCalls.kind})
 """The kinds of request that concern one of the catalog's own tables, rather than an object."""
-_FOLLOW_UPS: Final = QueueCalls.follow_up, QueueCalls.follow_up_with_key
+_FOLLOW_UPS: Final = (
+    QueueCalls.follow_up,
+    QueueCalls.follow_up_with_key,
+    QueueCalls.follow_up_and_replace,
+)
 _PRODUCER_NOTE: Final = (
     f" (new jobs are refused from {limits.PRODUCER_PERCENT_MAX}%, so that consumers can catch up)"
 )
@@ -219,7 +230,7 @@ class Catalog:
                 may_sweep = operation.kind == "leases"
             else:
                 self._maintain(entry, operation)
-                may_sweep = isinstance(operation, Tick | Expire | Evict)
+                may_sweep = isinstance(operation, Tick | ConvertClocks | Expire | Evict)
         except (DecodeError, UnicodeDecodeError, WireError):
             self.malformed_operations += 1
         growth = self.used_bytes - used_bytes
@@ -248,8 +259,14 @@ class Catalog:
                 self._sweep()
             case EndDelay(began_at, seconds):
                 self.locks.end_delay(began_at, seconds)
+            case Tick() if operation.name == STORE_CLOCK and self.objects.clock.is_active:
+                self._tick_store(entry, operation, ())
             case Tick():
-                self._tick(entry, operation)
+                self._tick_object(entry, operation)
+            case ConvertClocks() if not self.objects.clock.is_active:
+                raise WireError("older members do not know this operation")
+            case ConvertClocks(tick, conversions):
+                self._tick_store(entry, tick, conversions)
             case SetQuota(bytes_max):
                 self.quota_bytes = bytes_max
                 self._limit_tables()
@@ -278,6 +295,7 @@ class Catalog:
         self.view_index = self.leases.index = index
         token_base, self.leases.token_base = self.token_base, view.configuration.token_base
         self.level = view.configuration.level
+        self.objects.clock.is_active = self.level >= STORE_CLOCK_LEVEL
         self.participants = tuple(each.client for each in view.participants)
         self.locks.start_view(index, view)
         self.capacities.start_view(view)
@@ -455,19 +473,14 @@ class Catalog:
             raise UsageError(f"there is no built-in type {kind!a} at format level {self.level}")
         if name == LOCK_TABLE:
             raise UsageError("the name of an object must not be empty")
-        return CatalogObject(ObjectRow(name, kind), self.leases, self.floor)
-
-    def _tick(self, entry: LogEntry, tick: Tick) -> None:
-        """Advance the clock of an object, if it has one."""
-        target = self.objects.get(tick.name)
-        if target is not None and target.state.timers is not None:
-            target.state.tick(tick, entry.client, entry.index, self.token_base)
-            self._settle(target)
+        return self.objects.create(ObjectRow(name, kind), self.floor)
 
     def _settle(self, target: CatalogObject) -> None:
         """Update the quota, the leases and the waiting queries after an object has changed."""
         row, state = target.row, target.state
-        name, size = row.name, target.fixed_bytes + state.measure()
+        if state.timers is not None and (state.timers.count or target.had_timers):
+            self._settle_timers(target, state.timers)
+        name, size = row.name, target.measure()
         self.used_bytes += size - row.charged_bytes
         row.charged_bytes = size
         if marked := state.leases.marked:
@@ -477,10 +490,6 @@ class Catalog:
                 elif lease in self.leases.live:
                     self.leases.attach(lease, name)
             marked.clear()
-        has_timers = state.timers is not None and state.timers.count > 0
-        if has_timers or target.had_timers:
-            self._effects.append(TimersChanged(name))
-            target.had_timers = has_timers
         history_bytes = state.history.size_bytes if type(state) is DictState else 0
         self.objects.on_changed(target, history_bytes)
         self._effects.append(Wake(name))
@@ -512,8 +521,66 @@ class Catalog:
         for lease in target.state.list_leases():
             self.leases.detach(lease, name)
         self.floor = max(self.floor, target.state.find_last_number()) + 1
-        self._effects += TimersChanged(name), Wake(name)
+        self._effects += TimersChanged(STORE_CLOCK if target.schedule else name), Wake(name)
         return True
+
+    # -- timers ------------------------------------------------------------------------------------
+
+    def _tick_store(self, entry: LogEntry, tick: Tick, conversions: Sequence[Conversion]) -> None:
+        """Advance the store's clock, and start and handle one step's worth of timers."""
+        clock = self.objects.clock
+        # An offset holds only for the member's own reading. With another, timers could be early.
+        if clock.accept(tick, entry.client.hex(), self.token_base + entry.index):
+            for conversion in conversions:
+                self._convert(conversion)
+        for names in clock.list_pending():
+            allowance = limits.TIMERS_PER_STEP_MAX
+            while allowance > 0 and (name := next(names, None)):
+                target = self.objects[name]
+                timers = target.state.timers
+                assert timers is not None and target.schedule is not None
+                relayed = clock.relay(name, timers, target.schedule)
+                target.state.tick(relayed, b"", entry.index, self.token_base)
+                self._settle(target)
+                allowance -= _OBJECT_COST + timers.step_size
+        self._effects.append(TimersChanged(STORE_CLOCK))
+
+    def _tick_object(self, entry: LogEntry, tick: Tick) -> None:
+        """Advance the clock of an object, unless the store's does: time would count twice."""
+        target = self.objects.get(tick.name)
+        if target is not None and target.state.timers is not None and not target.schedule:
+            target.state.tick(tick, entry.client, entry.index, self.token_base)
+            self._settle(target)
+
+    def _convert(self, conversion: Conversion) -> None:
+        """Have an object follow the store's clock, unless it has had a tick in the meantime."""
+        target = self.objects.get(conversion.name)
+        if target is None or target.schedule or (timers := target.state.timers) is None:
+            return
+        if timers.count and timers.tick_id == conversion.previous:
+            self._adopt(target, timers, conversion.offset_ms)
+            self._settle(target)
+
+    def _adopt(self, target: CatalogObject, timers: Timers[Any], offset_ms: float = -inf) -> None:
+        """Give an object its first schedule. Its clock never goes back."""
+        clock = self.objects.clock
+        clock.serial = max(clock.serial, timers.serial)
+        offset = int(max(offset_ms, timers.clock_ms - clock.clock_ms))
+        self.objects.reschedule(target, plan_visit(timers, offset))
+        self._effects.append(TimersChanged(target.row.name))
+
+    def _settle_timers(self, target: CatalogObject, timers: Timers[Any]) -> None:
+        """Keep an object's schedule up to date. Only started timers need a conversion first."""
+        target.had_timers, name = timers.count > 0, STORE_CLOCK
+        if (old := target.schedule) is not None:
+            new = plan_visit(timers, old.offset_ms) if timers.count else None
+            self.objects.reschedule(target, new)
+        elif self.objects.clock.is_active and timers.count and timers.first_due_ms == UNSET:
+            self._adopt(target, timers)
+        else:
+            name = target.row.name
+        timers.has_own_clock = timers.count > 0 and target.schedule is None
+        self._effects.append(TimersChanged(name))
 
     # -- sessions and leases -----------------------------------------------------------------------
 
@@ -655,6 +722,7 @@ class Catalog:
         return chain(
             [_HEADER_TAG + msgpack.encode(header)],
             [_EXPIRIES_TAG + msgpack.encode(self.expiries)] if self.expiries else [],
+            [_CLOCK_TAG + self.objects.clock.snapshot()] if self.objects.clock.is_active else [],
             self.objects.snapshot(),
             (_LEASE_TAG + record for record in self.leases.snapshot()),
             (_LOCKS_TAG + record for record in self.locks.snapshot()),
@@ -675,6 +743,7 @@ class Catalog:
         self.floor, self.used_bytes = header.floor, snapshot.objects.charged_bytes
         self.objects = snapshot.objects.finish()
         self.objects.history_growth = header.history_growth
+        self.objects.clock.is_active = self.level >= STORE_CLOCK_LEVEL
         self.capacities, self.last_job = header.capacities, header.last_job
         self.revocations, self.expiries = header.revocations, snapshot.expiries
         self._limit_tables()
@@ -798,6 +867,8 @@ class CatalogReceiver:
                 self.leases.append(decode_lease(record[1:]))
             elif tag == _LOCKS_TAG:
                 self.locks += decode_rows(record[1:])
+            elif tag == _CLOCK_TAG:
+                self.objects.clock.load(record[1:])
             elif tag == _EXPIRIES_TAG:
                 self.expiries = msgpack.decode(record[1:], type=Expiries)
             else:

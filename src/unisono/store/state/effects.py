@@ -23,7 +23,7 @@ class Wake(Effect, frozen=True):
 
 
 class TimersChanged(Effect, frozen=True):
-    """An object that has timers, or had some, has been changed or deleted."""
+    """The timers on the clock of an object, or on the store's, may have changed."""
 
     name: bytes
 

@@ -26,6 +26,7 @@ from unisono.store.state.dictionary import DictState
 from unisono.store.state.job_indexes import JobCounts
 from unisono.store.state.job_queue import QueueState
 from unisono.store.state.leases import LeaseTable
+from unisono.store.state.store_clock import Schedule, StoreClock, plan_visit
 from unisono.store.state.tables import SortedList
 
 BUILTIN_TYPES: Final[dict[str, type[ObjectState]]] = {
@@ -65,6 +66,8 @@ class ObjectRecord(Struct, array_like=True):
 
     row: ObjectRow
     is_packable: bool
+    schedule: Schedule | None = None
+    """It is left out if there is none, as older members expect."""
 
 
 class CatalogObject:
@@ -76,6 +79,8 @@ class CatalogObject:
         self.state = BUILTIN_TYPES[row.kind](leases, floor)
         self.fixed_bytes = limits.OBJECT_BYTES + 2 * len(row.name)
         """What it counts against the quota besides its contents."""
+        self.schedule: Schedule | None = None
+        """Present while it has timers that follow the store's clock."""
         self.had_timers = True
         """False if it is known to have had no timers after its previous change."""
 
@@ -87,7 +92,7 @@ class CatalogObject:
     def is_packable(self) -> bool:
         """Whether the object may be kept in encoded form. All members agree on that."""
         size, timers = self.row.charged_bytes + self.row.history_bytes, self.state.timers
-        return size <= limits.PACKED_BYTES_MAX and not (timers and timers.count)
+        return size <= limits.PACKED_BYTES_MAX and not (timers and timers.has_own_clock)
 
 
 _decode_object: Final = msgpack.Decoder(ObjectRecord).decode
@@ -98,14 +103,15 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
     """Objects in the order of their names.
 
     Look an object up before each change, since that is when open snapshots preserve it. Do not keep
-    one without timers beyond the next look-up.
+    one beyond the next look-up.
     """
 
     def __init__(self, leases: LeaseTable) -> None:
         self.running: dict[bytes, CatalogObject] = {}
-        """The objects that are not packed. They include all that have timers."""
+        """The objects that are not packed. They include all that have their own clock."""
         self.names = SortedList()
         self.queues = QueueIndex()
+        self.clock = StoreClock()
         self.history_bytes = 0
         """The size of all watch histories."""
         self.history_growth = 0
@@ -140,18 +146,26 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
             raise UsageError(f"{problem}: choose another name")
         return target
 
+    def create(self, row: ObjectRow, floor: int = 0) -> CatalogObject:
+        """Return an empty object that is not in the table yet."""
+        target = CatalogObject(row, self._leases, floor)
+        if target.state.timers is not None:
+            target.state.timers.shared = self.clock
+        return target
+
     def __setitem__(self, name: bytes, target: CatalogObject) -> None:
         if name in self:
             del self[name]
         self._preserve(name)
         self.running[name] = target
-        self._index(target.row)
+        self._index(target.row, target.schedule)
 
     def __delitem__(self, name: bytes) -> None:
         target = self[name]
         del self.running[name]
         self._cache.pop(name, None)
         self.names.remove(name)
+        self.clock.update(name, target.schedule, None)
         if target.row.jobs:
             self.queues.update(name, target.row.jobs, None)
         if target.row.history_bytes:
@@ -162,12 +176,17 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
         """Return the row of an object, without unpacking it."""
         if (target := self.running.get(name)) is not None:
             return target.row
-        return _decode_object(_decode_packed(self._packed[name])[0][1:]).row
+        return self._peek_packed(name).row
+
+    def _peek_packed(self, name: bytes) -> ObjectRecord:
+        return _decode_object(_decode_packed(self._packed[name])[0][1:])
 
     # -- indexes -----------------------------------------------------------------------------------
 
-    def _index(self, row: ObjectRow) -> None:
+    def _index(self, row: ObjectRow, schedule: Schedule | None) -> None:
         self.names.add(row.name)
+        if schedule is not None:
+            self.clock.update(row.name, None, schedule)
         if row.jobs:
             self.queues.update(row.name, None, row.jobs)
         if row.history_bytes:
@@ -189,6 +208,11 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
             self.queues.update(row.name, old, row.jobs)
         if row.name not in self._cache:
             self._admit(row.name)
+
+    def reschedule(self, target: CatalogObject, schedule: Schedule | None) -> None:
+        """Replace the schedule of an object that is in the table."""
+        self.clock.update(target.row.name, target.schedule, schedule)
+        target.schedule = schedule
 
     def _move_history(self, row: ObjectRow, epoch: int) -> None:
         if row.history_epoch:
@@ -213,7 +237,11 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
         assert sorted(map(_rank_history, rows)) == [*self._histories.starting_at(b"")], (
             "a watch history could never be reclaimed"
         )
+        heads = {name: self.running.get(name) or self._peek_packed(name) for name in names}
+        self.clock.check_invariants({n: x.schedule for n, x in heads.items() if x.schedule})
         for target in self.running.values():
+            if (schedule := target.schedule) and (timers := target.state.timers):
+                assert schedule == plan_visit(timers, schedule.offset_ms), "a timer would be late"
             assert target.row.charged_bytes == target.measure(), "the quota would miss a change"
             if type(target.state) is QueueState:
                 assert target.row.jobs == target.state.summarize(), "monitoring would miss a change"
@@ -222,10 +250,10 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
 
     # -- packing -----------------------------------------------------------------------------------
 
-    def add_packed(self, row: ObjectRow, records: list[bytes]) -> None:
+    def add_packed(self, head: ObjectRecord, records: list[bytes]) -> None:
         """Add an object of a snapshot."""
-        self._packed[row.name] = _pack(records)
-        self._index(row)
+        self._packed[head.row.name] = _pack(records)
+        self._index(head.row, head.schedule)
 
     def _admit(self, name: bytes) -> None:
         self._cache[name] = None
@@ -236,7 +264,9 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
 
     def _unpack(self, name: bytes) -> CatalogObject:
         first, *image = _decode_packed(self._packed[name])
-        target = CatalogObject(_decode_object(first[1:]).row, self._leases)
+        head = _decode_object(first[1:])
+        target = self.create(head.row)
+        target.schedule = head.schedule
         loader = target.state.load()
         for each in image:
             loader.add(each[1:])
@@ -373,7 +403,7 @@ def _list_matches(names: SortedList, prefixes: tuple[bytes, ...]) -> Iterator[by
 def snapshot_object(target: CatalogObject) -> Iterator[bytes]:
     """Return the records of an object as of this call."""
     row = replace(target.row, jobs=target.row.jobs.trim()) if target.row.jobs else target.row
-    head = _OBJECT_TAG + msgpack.encode(ObjectRecord(row, target.is_packable))
+    head = _OBJECT_TAG + msgpack.encode((row, target.is_packable, *filter(None, [target.schedule])))
     return chain([head], (_IMAGE_TAG + record for record in target.state.snapshot()))
 
 
@@ -417,9 +447,9 @@ class ObjectLoader:
     def __init__(self, leases: LeaseTable) -> None:
         self.charged_bytes = 0
         """What the objects count against the quota."""
-        self._leases = leases
         self._table = ObjectTable(leases)
-        self._row: ObjectRow | None = None
+        self.clock = self._table.clock
+        self._head: ObjectRecord | None = None
         self._packed: list[bytes] = []
         self._loader: ImageLoader | None = None
 
@@ -437,21 +467,26 @@ class ObjectLoader:
 
     def _begin_object(self, record: bytes) -> None:
         self._end_object()
-        head = _decode_object(record[1:])
-        self._row = row = head.row
+        self._head = head = _decode_object(record[1:])
+        row = head.row
         if row.kind not in BUILTIN_TYPES:
             raise WireError(f"the snapshot has an object of the unknown type {row.kind!a}")
         self.charged_bytes += row.charged_bytes
         if head.is_packable:
             self._packed = [record]
         else:
-            target = self._table[row.name] = CatalogObject(row, self._leases)
+            target = self._table.create(row)
+            target.schedule = head.schedule
+            self._table[row.name] = target
             self._loader = target.state.load()
 
     def _end_object(self) -> None:
-        if self._row is not None and self._packed:
-            self._table.add_packed(self._row, self._packed)
-        self._row, self._packed, self._loader = None, [], None
+        if self._head is not None and self._packed:
+            self._table.add_packed(self._head, self._packed)
+        elif self._head is not None and self._head.schedule is None:
+            if timers := self._table.running[self._head.row.name].state.timers:
+                timers.has_own_clock = timers.count > 0
+        self._head, self._packed, self._loader = None, [], None
 
     def finish(self) -> ObjectTable:
         """Return the table."""

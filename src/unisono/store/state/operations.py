@@ -10,7 +10,7 @@ class _Record(Struct, frozen=True, array_like=True, gc=False):
 
 
 class Tick(_Record, frozen=True, tag=11):
-    """Advance the logical clock of the object `name`, which has timers."""
+    """Advance the logical clock of the object `name`, or the store's if that is empty."""
 
     name: bytes
     previous: int
@@ -23,6 +23,22 @@ class Tick(_Record, frozen=True, tag=11):
     """The member's node and the boot of its host, or empty if that is unknown."""
     uptime_ms: int = 0
     """The monotonic clock of that boot."""
+
+
+class Conversion(_Record, frozen=True):
+    """A member's comparison of an object's own clock with the store's."""
+
+    name: bytes
+    previous: int
+    """The object's tick from which the member has measured. A later one invalidates this."""
+    offset_ms: int
+
+
+class ConvertClocks(_Record, frozen=True, tag=18):
+    """Tick the store's clock, and have some objects follow it. This needs format level 6."""
+
+    tick: Tick
+    conversions: tuple[Conversion, ...]
 
 
 class SetQuota(_Record, frozen=True, tag=12):
@@ -173,6 +189,7 @@ Maintenance: TypeAlias = (
     | Evict
     | EndDelay
     | Tick
+    | ConvertClocks
     | SetQuota
     | Revoke
     | AddKey
