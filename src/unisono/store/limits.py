@@ -103,6 +103,7 @@ KEYS_PER_BATCH_MAX: Final = (
     KEYS_PER_COMMAND_MAX + 2 * KEYS_PER_STEP_MAX + 3 * BATCH_BYTES // (2 * DICT_ENTRY_BYTES)
 )
 """More than a well-formed batch can name. A key with an expiry takes two entries, and counts 3."""
+OBJECTS_PER_TRANSACTION_MAX: Final = 100
 TTL_SECONDS_MAX: Final = 100 * 365 * 24 * 3600
 WATCH_HISTORY_BYTES_MAX: Final = 4 * MIB
 """Size of the latest changes that a Dict keeps for watches."""

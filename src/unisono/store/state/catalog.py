@@ -6,7 +6,8 @@ member. A client's write arrives as a `ClientWrite`, and takes these steps:
 1. Its session accepts it only once, in order, and from the client's latest connection,
    unless the credentials of that connection have been revoked.
 2. Its fencing tokens must be those of current grants.
-3. Its commands run on an object, on the lock table or on the lease table.
+3. Its commands run on an object, on the lock table or on the lease table. Only a transaction has
+   several objects.
 4. The quota and the leases' holdings are brought up to date.
 5. The session keeps the outcome until the client has acknowledged it.
 
@@ -17,6 +18,7 @@ The catalog performs no I/O and calls nothing outside itself. It returns `effect
 """
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 from itertools import chain, islice
 from math import inf
 from typing import Any, Final, NamedTuple, assert_never
@@ -39,7 +41,9 @@ from unisono.store import limits
 from unisono.store.limits import QUOTA_BYTES_MAX
 from unisono.store.state.commands import (
     BATCH_GROWTH_BYTES_MAX,
+    QUOTA_MESSAGE,
     CommandContext,
+    ObjectState,
     find_table_command,
     table_command,
 )
@@ -91,7 +95,14 @@ from unisono.store.state.revocations import Revocations
 from unisono.store.state.store_clock import STORE_CLOCK, STORE_CLOCK_LEVEL, plan_visit
 from unisono.store.state.tables import UNSET
 from unisono.store.state.timers import Timers
-from unisono.store.wire.calls import LeaseCalls, LockCalls, ObjectCalls, QueueCalls
+from unisono.store.state.transactions import commit
+from unisono.store.wire.calls import (
+    LeaseCalls,
+    LockCalls,
+    ObjectCalls,
+    QueueCalls,
+    TransactionCalls,
+)
 from unisono.store.wire.payloads import (
     Failure,
     Run,
@@ -102,6 +113,7 @@ from unisono.store.wire.payloads import (
 )
 from unisono.store.wire.permissions import WRITES_NOTHING, show_name
 from unisono.store.wire.plain_values import pack
+from unisono.store.wire.transactions import decode_transaction
 
 FORMAT: Final = 2
 # The first byte of the snapshot records that are not an object's.
@@ -125,6 +137,10 @@ _FOLLOW_UPS: Final = (
     QueueCalls.follow_up_with_key,
     QueueCalls.follow_up_and_replace,
 )
+_TRANSACTION_LEVEL: Final = TransactionCalls.commit.level
+"""Below it, a transaction gets the error for an unknown type, as from older members."""
+_SMALL_TRANSACTION_BYTES: Final = 1_024
+"""A larger one may visit dozens of objects, or rehearse hundreds of keys and then change none."""
 _PRODUCER_NOTE: Final = (
     f" (new jobs are refused from {limits.PRODUCER_PERCENT_MAX}%, so that consumers can catch up)"
 )
@@ -227,7 +243,7 @@ class Catalog:
             operation = decode_entry(entry.data)
             if isinstance(operation, ClientWrite):
                 request, outcome = operation, self._run_request(operation)
-                may_sweep = operation.kind == "leases"
+                may_sweep = operation.kind == "leases" or _is_large_transaction(operation)
             else:
                 self._maintain(entry, operation)
                 may_sweep = isinstance(operation, Tick | ConvertClocks | Expire | Evict)
@@ -338,7 +354,17 @@ class Catalog:
                 raise WireError("malformed batch")
             if request.kind in _TABLE_KINDS:
                 return True, encode_results(self._run_on_table(session, request, runs))
-            return True, encode_results(self._run_on_object(session, request, runs))
+            context = CommandContext(
+                self.leases.index,
+                self.leases.token_base,
+                session.id,
+                request.time,
+                level=self.level,
+            )
+            if request.kind == TransactionCalls.kind and self.level >= _TRANSACTION_LEVEL:
+                return True, encode_results([self._commit(session, context, runs)])
+            results = self._run_on_object(context, request.kind, request.name, runs, session)
+            return True, encode_results(results)
         except WireError:  # its text may depend on the version of a library
             self.malformed_operations += 1
             return False, encode_error(UsageError("the commands are malformed"))
@@ -411,25 +437,37 @@ class Catalog:
 
     # -- objects -----------------------------------------------------------------------------------
 
+    def _commit(self, session: LeaseRecord, context: CommandContext, runs: list[Run]) -> object:
+        open_object = partial(self._open_for_rehearsal, session)
+        return commit(decode_transaction(runs), context, open_object, self._run_on_object)
+
+    def _open_for_rehearsal(
+        self, session: LeaseRecord, context: CommandContext, kind: str, name: bytes, runs: list[Run]
+    ) -> ObjectState:
+        target = self.objects.get(name, kind) or self._create_object(kind, name)
+        additions = [run for run in runs if run[0] != QueueCalls.discard.name]
+        context.is_full = self._find_room(session, context, target.row, additions) <= 0
+        return target.state
+
     def _run_on_object(
-        self, session: LeaseRecord, request: ClientWrite, runs: list[Run]
+        self,
+        context: CommandContext,
+        kind: str,
+        name: bytes,
+        runs: list[Run],
+        session: LeaseRecord | None = None,
     ) -> list[object]:
-        """Run commands on an object, which comes to exist only if they change it."""
-        context = CommandContext(
-            self.leases.index, self.leases.token_base, session.id, request.time
-        )
-        target, empty = self.objects.get(request.name, request.kind), None
+        """Run commands on an object, which comes to exist only if they change it.
+
+        Without a `session`, they have been rehearsed, and the quota does not apply again.
+        """
+        target, empty = self.objects.get(name, kind), None
         if target is None:
-            target = self._create_object(request.kind, request.name)
+            target = self._create_object(kind, name)
             context.creation_bytes, empty = target.measure(), [*target.state.snapshot()]
-        state, room = target.state, self.budget_bytes - self.used_bytes
-        if self.budget_bytes < self.quota_bytes:
-            context.refusal = self.capacities.refusal
-        if type(state) is QueueState:
-            context.last_job = self.last_job
-            context.refusal += _PRODUCER_NOTE
-        if room < BATCH_GROWTH_BYTES_MAX + self._withheld_bytes:
-            room = self._ration_room(session, target.row, runs)
+        state, room, context.last_job = target.state, BATCH_GROWTH_BYTES_MAX, self.last_job
+        if session is not None:
+            room = self._find_room(session, context, target.row, runs)
         results = state.run_commands(context, runs, self.level, room)
         self._keys_touched = context.keys_named + context.keys_evicted
         if type(state) is QueueState:
@@ -439,9 +477,22 @@ class Catalog:
                 return results
             if room <= 0:
                 raise QuotaExceeded(context.refusal)
-            self.objects[request.name] = target
+            self.objects[name] = target
         self._settle(target)
         return results
+
+    def _find_room(
+        self, session: LeaseRecord, context: CommandContext, row: ObjectRow, runs: list[Run]
+    ) -> int:
+        """Return by how much commands may grow an object, and give their context the refusal."""
+        room = self.budget_bytes - self.used_bytes
+        if room >= BATCH_GROWTH_BYTES_MAX + self._withheld_bytes:
+            return room
+        is_lowered = self.budget_bytes < self.quota_bytes
+        context.refusal = self.capacities.refusal if is_lowered else QUOTA_MESSAGE
+        if row.kind == QueueState.kind:
+            context.refusal += _PRODUCER_NOTE
+        return self._ration_room(session, row, runs)
 
     def _ration_room(self, session: LeaseRecord, row: ObjectRow, runs: list[Run]) -> int:
         """Return by how much a client may grow an object, when the budget is nearly used up.
@@ -776,6 +827,10 @@ class Catalog:
                 else:
                     assert name in objects, "a sweep would stop all members at a missing object"
         assert not any(holders.values()), "a lock, key or reservation would outlive its lease"
+
+
+def _is_large_transaction(request: ClientWrite) -> bool:
+    return request.kind == TransactionCalls.kind and len(request.runs) > _SMALL_TRANSACTION_BYTES
 
 
 class Capacities(Struct, array_like=True):

@@ -25,11 +25,12 @@ from unisono.store.state.leases import check_seconds, derive_verifier
 from unisono.store.state.object_table import BUILTIN_TYPES
 from unisono.store.state.operations import ClientWrite, Connect
 from unisono.store.wire import messages
-from unisono.store.wire.calls import LeaseCalls, LockCalls, Need, ObjectCalls
+from unisono.store.wire.calls import LeaseCalls, LockCalls, Need, ObjectCalls, TransactionCalls
 from unisono.store.wire.messages import Write
 from unisono.store.wire.payloads import RESULT_LOST, decode_runs, encode_error, encode_value
 from unisono.store.wire.permissions import show_name
 from unisono.store.wire.plain_values import check_client_batch, encode
+from unisono.store.wire.transactions import decode_transaction
 
 DATA_KINDS: Final = frozenset(BUILTIN_TYPES)
 """The kinds for which write permission on the name is all that has to be checked."""
@@ -282,7 +283,7 @@ class Writes:
 def _authorize_write(query: Query, write: Write) -> None:
     """Raise PermissionDenied unless the client may send a write. Log it if it is administrative.
 
-    A write has one kind and one name, however many commands it holds.
+    A write has one kind and one name, however many commands it holds. Only a transaction has more.
     """
     if write.kind == LeaseCalls.kind or not write.runs:
         return  # the lease table checks ownership, which may change while a write is in flight
@@ -290,6 +291,8 @@ def _authorize_write(query: Query, write: Write) -> None:
         query.require(Need.WRITE, "change an object")
     elif write.kind == LockCalls.kind:
         _authorize_lock(query, write)
+    elif write.kind == TransactionCalls.kind:
+        _authorize_transaction(query, write)
     elif write.kind == ObjectCalls.kind:
         _authorize_deletion(query)
     else:
@@ -305,6 +308,14 @@ def _authorize_lock(query: Query, write: Write) -> None:
         query.administer("forcibly break lock" if is_forced else "break lock", write.name)
     else:
         query.require(Need.WRITE, "use a lock")
+
+
+def _authorize_transaction(query: Query, write: Write) -> None:
+    for name, part in decode_transaction(decode_runs(write.runs)).items():
+        if part.is_read_only:
+            query.require(Need.READ, "read an object", name)
+        else:
+            query.require(Need.WRITE, "change an object", name)
 
 
 def _authorize_deletion(query: Query) -> None:
