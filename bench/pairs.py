@@ -47,9 +47,22 @@ class Ratio(NamedTuple):
         return self.low <= 1 <= self.high
 
     def describe(self, word: str = "") -> str:
-        """Format the ratio, followed by a word such as "faster" unless the range includes 1."""
-        median = f"{self.median:.2f}\N{MULTIPLICATION SIGN}"
-        spread = f"{self.low:.2f}\N{EN DASH}{self.high:.2f}"
-        if self.includes_one:
-            return f"inconclusive ({median}, {spread})"
-        return f"{median} {word}".rstrip() + f" ({spread})"
+        """Format the ratio with a word such as "faster", and say so if the range includes 1."""
+        median = f"{_round(self.median)}\N{MULTIPLICATION SIGN} {word}".rstrip()
+        text = f"{median} ({_round(self.low)}\N{EN DASH}{_round(self.high)})"
+        return f"inconclusive: {text}" if self.includes_one else text
+
+
+def _round(ratio: float) -> str:
+    return f"{ratio:.2f}" if ratio < 10 else f"{ratio:.1f}"
+
+
+def compare(
+    ours: Sequence[float], theirs: Sequence[float], words: tuple[str, str] = ("faster", "slower")
+) -> str:
+    """Say by which factor our rates are better or worse, in Markdown with a loss in bold."""
+    speed = Ratio.of(ours, theirs)
+    if speed.median >= 1:
+        return speed.describe(words[0])
+    text = Ratio.of(theirs, ours).describe(words[1])
+    return text if speed.includes_one else f"**{text}**"

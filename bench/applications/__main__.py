@@ -5,7 +5,6 @@ returns a wrong value. See bench/README.md.
 """
 
 import argparse
-import json
 import os
 import re
 import sys
@@ -17,7 +16,7 @@ from bench.applications import celery_broker, clients, corosync, fleet, idle, pa
 from bench.applications.systems import DATA, Plan, client_libraries, find_versions
 from bench.applications.workloads import ROWS
 from bench.pairs import ROUNDS
-from bench.results import RESULTS, run_metadata
+from bench.results import run_metadata, save
 from tests.rigs.processes.downloads import DOWNLOADS
 
 TABLES: Final = {
@@ -71,11 +70,9 @@ def compare_with_commit(options: argparse.Namespace, plan: Plan) -> list[report.
 
 def measure_tables(options: argparse.Namespace, plan: Plan) -> list[report.Target]:
     """Measure, save and print the tables, and return their targets."""
-    metadata = run_metadata()
-    if options.write_docs and metadata["changed"]:
-        raise SystemExit("bench: the manual names the measured commit: commit the changes in src")
+    metadata = run_metadata(plan.data, is_published=options.write_docs)
     metadata |= {"note": options.note, "sessions": plan.sessions, "rounds": plan.rounds}
-    metadata |= {"versions": find_versions(plan.programs), "published": options.write_docs}
+    metadata |= {"versions": find_versions(plan.programs)}
     client_libraries(plan.programs)  # downloads them before any server runs
     tables = {}
     for table in options.table:
@@ -87,9 +84,7 @@ def measure_tables(options: argparse.Namespace, plan: Plan) -> list[report.Targe
         results = tables[table] = measure(plan._replace(seconds=seconds))
         print(f"bench: the table {table} took {time.monotonic() - start:.0f} s", file=sys.stderr)
         if not options.no_save:
-            record = metadata | {"seconds": seconds, "applications": {table: results}}
-            with RESULTS.open("a") as file:
-                print(json.dumps(record), file=file)
+            save(metadata | {"seconds": seconds, "applications": {table: results}})
         print(report.comparison(results), flush=True)
         if options.write_docs:
             pages.write()

@@ -119,19 +119,16 @@ def deploy(
 
 def measure(plan: Plan) -> report.Results:
     """Return the tasks per second in paired rounds, and print each role's CPU time."""
-    results = {}
     with ExitStack() as stack:
         products = report.CURRENT, report.REDIS, report.DEFAULT_REDIS
         systems = {name: deploy(stack, name, plan) for name in products}
-        for load, size in LOADS.items():
-            run = partial(Deployment.measure_rate, size=size, seconds=plan.seconds)
-            runs = alternate(systems, run, plan.rounds)
-            for name, turns in runs.items():
-                medians = (f"{statistics.median(x[u] for x in turns):6.0f} {u}" for u in turns[0])
-                print(f"{load:18} {name:15}", *medians, file=sys.stderr)
-            rates = {name: [each["tasks/s"] for each in runs[name]] for name in runs}
-            results[load] = report.collect("/s", rates)
-    return results
+        run = partial(Deployment.measure_rate, size=1, seconds=plan.seconds)
+        runs = alternate(systems, run, plan.rounds)
+    for name, turns in runs.items():
+        medians = (f"{statistics.median(x[u] for x in turns):6.0f} {u}" for u in turns[0])
+        print(f"{name:15}", *medians, file=sys.stderr)
+    rates = {name: [each["tasks/s"] for each in runs[name]] for name in runs}
+    return {report.ONE_TASK: report.collect("/s", rates)}
 
 
 def report_rates(options: argparse.Namespace) -> None:

@@ -116,9 +116,10 @@ def _compare(fleets: dict[str, Fleet], plan: Plan) -> report.Results:
 
 def measure(plan: Plan) -> report.Results:
     """Compare the products, and check their data."""
-    with open_launcher(plan) as launcher:
+    with open_launcher(plan) as launcher, open_launcher(plan) as second:
         servers = {
             report.CURRENT: launcher.members(tls=False),
+            report.LEASED: second.members(tls=False),
             report.POSTGRES: launcher.postgres_servers(plan.programs),
             report.ETCD: launcher.etcd_servers(plan.programs),
             report.REDIS: launcher.redis_servers(plan.programs),

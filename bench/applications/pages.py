@@ -6,17 +6,18 @@ from pathlib import Path
 from typing import Any, Final
 
 from bench.applications import report
+from bench.breadth import report as breadth
 from bench.results import RESULTS, ROOT
 
 PAGE: Final = ROOT / "docs/explanation/performance.md"
 CELERY_PAGE: Final = ROOT / "docs/how-to/celery.md"
 README: Final = ROOT / "README.md"
-_BLOCK: Final = re.compile(r"(?s)(<!-- bench\.applications: (\w+) -->\n).*?(<!-- end -->)")
+_BLOCK: Final = re.compile(r"(?s)(<!-- bench\.\w+: ([\w-]+) -->\n).*?(<!-- end -->)")
 _MISSING: Final = "Not measured yet.\n"
 
 
-def read_published(file: Path = RESULTS) -> dict[str, Any]:
-    """Return the latest record of each table that was measured with `--write-docs`.
+def read_published(file: Path = RESULTS, benchmark: str = "applications") -> dict[str, Any]:
+    """Return the latest record of each table of a benchmark that was measured with `--write-docs`.
 
     Records without `rounds` hold only medians, from which no paired ratio can be computed.
     """
@@ -24,27 +25,44 @@ def read_published(file: Path = RESULTS) -> dict[str, Any]:
         table: record
         for record in map(json.loads, file.read_text().splitlines())
         if record.get("published") and "rounds" in record
-        for table in record["applications"]
+        for table in record.get(benchmark, ())
     }
 
 
 def describe_run(record: dict[str, Any]) -> str:
-    """Return the conditions of a measurement, which all published tables must share."""
+    """Return the conditions of a measurement, which all tables of `bench.applications` share."""
+    sessions = f", with {record['sessions']:,} sessions" if "sessions" in record else ""
     return (
-        f"Measured in {record['rounds']} rounds at commit {record['commit']} on "
-        f"{record['processors']} cores, with {record['sessions']:,} sessions,\n"
-        f"Python {record['python']}, {', '.join(record['versions'])}.\n"
+        f"Measured in {record['rounds']} rounds at commit {record['commit']}{sessions}, on "
+        f"{describe_machine(record)}.\n"
     )
 
 
+def describe_machine(record: dict[str, Any]) -> str:
+    disk = f" and {record['disk']}" if "disk" in record else ""
+    versions = ", ".join([f"Python {record['python']}", *record["versions"]])
+    return f"{record['processors']} cores ({record['processor']}){disk}.\nVersions: {versions}"
+
+
+def render_breadth(records: dict[str, Any]) -> dict[str, str]:
+    """Return the blocks that show rows of `bench.breadth`."""
+    rows = {name: record["breadth"][name] for name, record in records.items()}
+    machines = sorted({f"\nMeasured on {describe_machine(each)}.\n" for each in records.values()})
+    blocks = {"worst": breadth.worst_rows(rows) + "".join(machines)}
+    for name in rows.keys() & {"celery-groups"}:
+        blocks[name] = f"{breadth.by_size(rows[name])}\n{describe_run(records[name])}"
+    return blocks if rows else {}
+
+
 def render_files(records: dict[str, Any]) -> dict[Path, str]:
-    """Return what each file contains once it shows `records`."""
+    """Return what each file contains once it shows `records` and the other benchmarks."""
     tables = {table: record["applications"][table] for table, record in records.items()}
     blocks = {table: report.comparison(results) for table, results in tables.items()}
     blocks["run"] = "\n".join(sorted({describe_run(record) for record in records.values()}))
     blocks["summary"] = report.summary(tables)
-    if targets := report.list_targets(tables):
-        blocks["targets"] = report.targets_table(targets)
+    for table, record in read_published(RESULTS, "queues").items():
+        blocks[table] = f"{report.comparison(record['queues'][table])}\n{describe_run(record)}"
+    blocks |= render_breadth(read_published(RESULTS, "breadth"))
 
     def fill(match: re.Match[str]) -> str:
         return f"{match[1]}\n{blocks.get(match[2]) or _MISSING}\n{match[3]}"

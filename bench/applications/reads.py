@@ -19,7 +19,6 @@ class Row(NamedTuple):
 SOCKET_ROWS: Final = (
     Row(report.PAGES, WORKERS, 10),
     Row(report.PAGE_ALONE, 1, 10),
-    Row(report.UPDATES, WORKERS, 1),
 )
 TLS_ROWS: Final = (Row(report.PAGES_TLS, WORKERS, 10),)
 

@@ -4,12 +4,13 @@ import statistics
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from bench.applications.workloads import JOB, ROWS, TRANSFER
-from bench.pairs import Ratio
+from bench.applications.workloads import ROWS
+from bench.pairs import Ratio, compare
 
 CURRENT: Final = "Unisono"
 TLS: Final = "Unisono, TLS"
 LEASED: Final = "Unisono, leased"
+BLOCKING: Final = "Unisono, one job at a time"
 KNET: Final = "Unisono on knet"
 POSTGRES: Final = "PostgreSQL"
 ETCD: Final = "etcd"
@@ -27,7 +28,6 @@ DETAILS: Final = (P99, SERVER_CPU, WORKER_CPU)
 PAGES: Final = "12 workers, ten reads and a write"
 PAGES_TLS: Final = f"{PAGES}, over TLS"
 PAGE_ALONE: Final = "one worker, ten reads and a write"
-UPDATES: Final = "12 workers, one read and a write"
 IDLE: Final = "CPU time of a member in each second"
 LOSS: Final = 0.01
 OFFLOADED: Final = "1 kB messages, with receive offload"
@@ -42,31 +42,24 @@ CROWDING: Final = 1.5
 """The factor by which many waiters or held locks may slow a hand-over down."""
 
 TARGETS: Final = {
-    "fleet": {(RATE, POSTGRES): 1.0},
-    "reads": {(PAGES, POSTGRES): 1.05, (UPDATES, POSTGRES): 1.05},
-    "corosync": {(STREAM, COROSYNC): 1.4, (LOSSY, COROSYNC): 2.0},
-    "celery": {(ONE_TASK, REDIS): 0.85},
+    "fleet": {(RATE, CURRENT, POSTGRES): 1.0, (RATE, LEASED, POSTGRES): 1.05},
+    "reads": {(PAGES, LEASED, POSTGRES): 1.05},
+    "corosync": {(STREAM, CURRENT, COROSYNC): 1.4, (LOSSY, CURRENT, COROSYNC): 2.0},
+    "celery": {(ONE_TASK, CURRENT, REDIS): 0.85},
 }
-"""For each table, the bound on Unisono's figure in a row divided by that of another system."""
-COMMIT_TARGETS: Final = {
-    (RATE, "a4034880"): 1.4,
-    (WORKER_CPU, "a4034880"): 0.6,
-    (JOB.name, "dd8eaf24"): 1.0,
-    (TRANSFER.name, "dd8eaf24"): 1.0,
+"""For each table, the bound on one system's figure in a row divided by that of another."""
+HEADLINES: Final = {
+    "12 web workers, beside PostgreSQL with a synchronous standby": ("fleet", RATE, POSTGRES),
+    "The same, beside etcd": ("fleet", RATE, ETCD),
+    "The same, beside Redis with its defaults, which can lose writes": (
+        "fleet",
+        RATE,
+        DEFAULT_REDIS,
+    ),
+    "libcpg, a stream of 1 kB messages, beside Corosync": ("corosync", STREAM, COROSYNC),
+    "libcpg, waiting for each message, beside Corosync": ("corosync", WAITING, COROSYNC),
 }
-"""The bounds that replace `NOISE` beside certain commits."""
-STORES: Final = {
-    POSTGRES: "PostgreSQL with a synchronous standby",
-    ETCD: "etcd",
-    REDIS: "Redis that syncs every write",
-    DEFAULT_REDIS: "Redis with its defaults, which can lose acknowledged writes",
-}
-"""The README's names of the other stores."""
-TEN_READS: Final = {
-    CURRENT: "PostgreSQL, with ten reads for each write",
-    LEASED: 'The same, if Unisono has `reads="leased"`',
-}
-"""The README's names of the rows that come from the table `reads`."""
+"""The README's rows, each with its table, its row there and the other system."""
 MISSING: Final = "not measured yet"
 
 Results: TypeAlias = dict[str, dict[str, Any]]
@@ -98,18 +91,18 @@ class Target(NamedTuple):
         return median >= self.bound if self.unit == "/s" else median <= self.bound
 
 
-def _target(results: Results, row: str, other: str, bound: float) -> Target:
+def _target(results: Results, row: str, ours: str, other: str, bound: float) -> Target:
     unit, rounds = results[row]["unit"], results[row]["rounds"]
-    title, ours = (f"{row}, leased", LEASED) if LEASED in rounds else (row, CURRENT)
+    title = f"{row}, leased" if ours == LEASED else row
     return Target(title, unit, rounds[ours], other, rounds[other], bound)
 
 
 def list_targets(tables: Mapping[str, Results]) -> list[Target]:
     """Return the targets of the tables that have been measured."""
     return [
-        _target(results, row, other, bound)
+        _target(results, *cell, bound)
         for table, results in tables.items()
-        for (row, other), bound in TARGETS.get(table, {}).items()
+        for cell, bound in TARGETS.get(table, {}).items()
     ]
 
 
@@ -117,8 +110,8 @@ def list_commit_targets(results: Results, commit: str) -> list[Target]:
     """Return the targets of the comparison with an earlier commit."""
     targets, uncrowded = [], {row.name: row.relative_to for row in ROWS}
     for row, result in results.items():
-        bound = COMMIT_TARGETS.get((row, commit), 1 / NOISE if result["unit"] == "/s" else NOISE)
-        targets.append(target := _target(results, row, commit, bound))
+        bound = 1 / NOISE if result["unit"] == "/s" else NOISE
+        targets.append(target := _target(results, row, CURRENT, commit, bound))
         if (other := uncrowded.get(row)) in results:
             usual = [statistics.median(results[other]["rounds"][CURRENT])] * len(target.figures)
             targets.append(target._replace(other=other, other_figures=usual, bound=CROWDING))
@@ -139,26 +132,8 @@ def describe_speed(
     words: tuple[str, str] = ("faster", "slower"),
 ) -> str:
     """Say how `subject` compares with another system, with a loss in bold."""
-    speed, slowness = _compare(result, subject, other)
-    return f"**{slowness.describe(words[1])}**" if speed.high < 1 else speed.describe(words[0])
-
-
-def summarise_speed(result: dict[str, Any], other: str, subject: str = CURRENT) -> str:
-    """Say how `subject` compares with another system in one ratio, with a loss in bold."""
-    speed, slowness = _compare(result, subject, other)
-    ratio, word = (speed, "faster") if speed.median >= 1 else (slowness, "slower")
-    text = f"{ratio.median:.2f}\N{MULTIPLICATION SIGN} {word}"
-    if speed.includes_one:
-        return f"inconclusive ({text})"
-    return f"**{text}**" if speed.high < 1 else text
-
-
-def _compare(result: dict[str, Any], subject: str, other: str) -> tuple[Ratio, Ratio]:
-    """Return how many times faster `subject` is than `other`, and how many times slower."""
     ours, theirs = result["rounds"][subject], result["rounds"][other]
-    if result["unit"] != "/s":
-        ours, theirs = theirs, ours
-    return Ratio.of(ours, theirs), Ratio.of(theirs, ours)
+    return compare(ours, theirs, words) if result["unit"] == "/s" else compare(theirs, ours, words)
 
 
 def targets_table(targets: Iterable[Target]) -> str:
@@ -174,7 +149,7 @@ def targets_table(targets: Iterable[Target]) -> str:
         ]
         for each in targets
     ]
-    return _table(["Workload", CURRENT, "Compared with", "Ratio", "Target"], lines)
+    return format_table(["Workload", CURRENT, "Compared with", "Ratio", "Target"], lines)
 
 
 def comparison(results: Results) -> str:
@@ -190,38 +165,22 @@ def comparison(results: Results) -> str:
         elif row not in DETAILS:
             speeds = ("" if x.startswith(CURRENT) else describe_speed(result, x) for x in systems)
             lines.append([f"*{CURRENT} is*", *speeds])
-        if LEASED in systems:
+        if LEASED in systems and row not in DETAILS:
             speeds = ("" if x == LEASED else describe_speed(result, x, LEASED) for x in systems)
             lines.append(["*with the lease, it is*", *speeds])
-    return _table(["", *systems], lines)
+    return format_table(["", *systems], lines)
 
 
 def summary(tables: Mapping[str, Results]) -> str:
-    """Return the README's tables."""
-
-    def describe(table: str, row: str, other: str, subject: str = CURRENT) -> str:
-        return summarise_speed(tables[table][row], other, subject) if table in tables else MISSING
-
-    stores = [
-        [title, describe("fleet", RATE, name), describe("fleet", ALONE, name)]
-        for name, title in STORES.items()
+    """Return the README's table."""
+    lines = [
+        [title, describe_speed(tables[table][row], other) if table in tables else MISSING]
+        for title, (table, row, other) in HEADLINES.items()
     ]
-    stores += [
-        [title, *(describe("reads", row, POSTGRES, subject) for row in (PAGES, PAGE_ALONE))]
-        for subject, title in TEN_READS.items()
-    ]
-    rings = [
-        [row[0].upper() + row[1:], describe("corosync", row, COROSYNC)]
-        for row in (OFFLOADED, STREAM, LOSSY, WAITING)
-    ]
-    return (
-        _table(["Unisono, compared with", "12 web workers", "One web worker"], stores)
-        + "\n"
-        + _table(["A libcpg program", "Unisono, compared with Corosync"], rings)
-    )
+    return format_table(["Workload", f"{CURRENT} is"], lines)
 
 
-def _table(header: Sequence[str], lines: Iterable[Sequence[str]]) -> str:
+def format_table(header: Sequence[str], lines: Iterable[Sequence[str]]) -> str:
     rows = [f"| {' | '.join(cells)} |" for cells in (header, *lines)]
     rows.insert(1, "|---" * len(header) + "|")
     return "\n".join(rows) + "\n"

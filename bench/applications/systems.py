@@ -295,18 +295,19 @@ def find_etcd(programs: Path) -> Path:
     return directory / "usr/bin/etcd"
 
 
-def find_versions(programs: Path) -> list[str]:
-    """Return the name and the version of each of the other products."""
+def find_versions(programs: Path, *names: str) -> list[str]:
+    """Return the name and the version of some of the other products, or of all."""
     commands = {
         "PostgreSQL": [str(postgres.find_programs() / "postgres"), "--version"],
-        "etcd": [str(find_etcd(programs)), "--version"],
+        "etcd": [str(find_etcd(programs)), "--version"] if not names or "etcd" in names else [],
         "Redis": [*find_redis(programs), "-v"],
         "Corosync": ["corosync", "-v"],
     }
     return [
         f"{name} {match[0]}"
         for name, command in commands.items()
-        if (match := re.search(r"\d+(\.\d+)+", first_output_line(*command)))
+        if name in (names or commands)
+        and (match := re.search(r"\d+(\.\d+)+", first_output_line(*command)))
     ]
 
 

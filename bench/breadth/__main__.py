@@ -13,18 +13,21 @@ import subprocess
 import sys
 from importlib import import_module
 from pathlib import Path
-from tempfile import TemporaryDirectory
+from tempfile import TemporaryDirectory, gettempdir
 from typing import Final
 
+from bench.applications import pages
+from bench.applications.systems import find_versions
 from bench.baseline import export_baseline
 from bench.breadth import report, rows
-from bench.breadth.lab import BIN, ROWS, Results, part_command
+from bench.breadth.lab import BIN, ROWS, part_command
 from bench.breadth.probe import TRACE_VARIABLE
+from bench.breadth.report import Results
 from bench.pairs import alternate
-from bench.results import ROOT, run_metadata
+from bench.results import ROOT, run_metadata, save
 from tests.rigs.processes.downloads import DOWNLOADS
 
-PEERS: Final = ("redis", "corosync", "fence_virt", "postgres", "redis0", "etcd", "none")
+PEERS: Final = ("redis", "corosync", "fence_virt", "redis0", "etcd", "none")
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -33,10 +36,11 @@ def parse_arguments() -> argparse.Namespace:
     add("rows", nargs="*", metavar="ROW", help="names or patterns; without any, list the rows")
     add("--sizes", type=int, nargs="+", help="replace the rows' own sizes")
     add("--rounds", type=int, default=1, help="each one starts new servers")
-    add("--peers", nargs="+", choices=PEERS, default=PEERS[:4], help="default: the first four")
+    add("--peers", nargs="+", choices=PEERS, default=PEERS[:3], help="default: the first three")
     add("--beside", metavar="COMMIT", help="add the Unisono of a commit as a peer")
     add("--trace", action="store_true", help="show what a member did in its longest pause")
     add("--json", type=Path, metavar="FILE", help="append the figures of every round")
+    add("--write-docs", action="store_true", help="save the figures, and update the manual")
     add("--programs", type=Path, default=DOWNLOADS, help="download directory")
     options = parser.parse_args()
     if unknown := [each for each in options.rows if not fnmatch.filter(ROWS, each)]:
@@ -93,11 +97,15 @@ def main() -> None:
             export_baseline(Path(directory), options.beside)
             sources[options.beside] = Path(directory, "src")
         for name in (name for each in options.rows for name in fnmatch.filter(ROWS, each)):
+            record = run_metadata(Path(gettempdir()), is_published=options.write_docs)
             runs = measure(name, sources, options)
             print(report.describe(name, runs), flush=True)
+            record |= {"rounds": options.rounds, "breadth": {name: runs}}
             if options.json:
-                with options.json.open("a") as file:
-                    print(json.dumps(run_metadata() | {"breadth": {name: runs}}), file=file)
+                save(record, options.json)
+            if options.write_docs:
+                save(record | {"versions": find_versions(options.programs, "Redis", "Corosync")})
+                pages.write()
 
 
 if __name__ == "__main__":

@@ -19,6 +19,7 @@ from bench.applications.systems import Launcher, client_libraries, is_listening
 from bench.breadth.data import VALUE, batches, key
 from bench.breadth.peers import Etcd, Redis
 from bench.breadth.probe import TRACE_VARIABLE
+from bench.breadth.report import Results
 from tests.rigs.processes.downloads import find_redis, unpack
 from tests.rigs.processes.members import MemberCluster
 from tests.rigs.processes.programs import Process, free_ports, running, wait_until
@@ -26,8 +27,6 @@ from tests.rigs.processes.usage import cpu_seconds, list_children, resident_mb
 from unisono import blocking
 
 F = TypeVar("F", bound=Callable[..., Any])
-Results = dict[str, dict[str, dict[str, float]]]
-"""The figures of each step and system."""
 
 BIN: Final = Path(sys.executable).parent
 SECONDS_MAX: Final = 600
@@ -101,7 +100,9 @@ class Lab(ExitStack):
 
     def note(self, step: str, system: str = "unisono", **figures: float) -> None:
         """Note a step's `cpu` or `wall` in seconds, or its `bytes` or `count`."""
-        self.results.setdefault(step, {})[system] = figures
+        self.results.setdefault(step, {})[system] = {
+            name: float(f"{value:.6g}") for name, value in figures.items()
+        }
 
     def resident_bytes(self, system: str = "unisono") -> float:
         """Return the memory of a backup, or of a peer's first server."""

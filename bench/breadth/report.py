@@ -1,14 +1,29 @@
-"""Prints the figures of a row."""
+"""The figures of rows, for the terminal and for the manual."""
 
 import statistics
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from bench.breadth.lab import Results
-from bench.pairs import Ratio
+from bench.applications.report import format_table
+from bench.pairs import Ratio, compare
+
+Results = dict[str, dict[str, dict[str, float]]]
+"""The figures of each step and system."""
+Saved = Mapping[str, Sequence[Results]]
+"""The rounds at each size, as they come back from JSON."""
 
 TITLES: Final = ("small", "large", "growth", "client", "elapsed", "pause", "stall")
 STEP_WIDTH: Final = 52
+WORST_ROWS: Final = 10
+PEERS: Final = {
+    "redis": "Redis, durable",
+    "etcd": "etcd",
+    "corosync": "Corosync",
+    "fence_virt": "fence_virt",
+    "libqb": "libqb",
+    "store": "the store",
+}
+"""The peers that the manual shows."""
 
 
 def format_figure(value: float, kind: str) -> str:
@@ -68,3 +83,40 @@ def describe(name: str, runs: Mapping[int, Sequence[Results]]) -> str:
     steps = [step for step, systems in large[0].items() if "unisono" in systems]
     lines = [describe_step(step, small, large) for step in steps]
     return "\n".join([f"{title:<{STEP_WIDTH + 2}}{columns}  to a peer: CPU/elapsed", *lines])
+
+
+def worst_rows(rows: Mapping[str, Saved]) -> str:
+    """Return a table of the rows whose worst step costs the most CPU time, relative to a peer."""
+    found = []
+    for name, runs in rows.items():
+        size = max(runs, key=int)
+        rounds, steps = runs[size], []
+        for step, systems in rounds[0].items():
+            for peer in systems.keys() & PEERS.keys():
+                ours, theirs = (collect(rounds, step, each, "cpu") for each in ("unisono", peer))
+                if all(ours) and all(theirs):
+                    cells = [
+                        f"`{name}`, {int(size):,}",
+                        step,
+                        format_figure(statistics.median(ours), "cpu"),
+                    ]
+                    cells += [
+                        PEERS[peer],
+                        compare(theirs, ours, ("less", "more")),
+                        str(len(rounds)),
+                    ]
+                    steps.append((Ratio.of(ours, theirs).median, cells))
+        found += sorted(steps)[-1:]
+    header = ["Row, size", "Its worst step", "CPU time", "Peer", "Unisono uses", "Rounds"]
+    return format_table(header, (cells for _, cells in sorted(found, reverse=True)[:WORST_ROWS]))
+
+
+def by_size(runs: Saved) -> str:
+    """Return a table of the elapsed times of a row that has one step, beside durable Redis."""
+    lines = []
+    for size, rounds in runs.items():
+        (step,) = rounds[0]
+        ours, theirs = (collect(rounds, step, each, "wall") for each in ("unisono", "redis"))
+        times = (format_figure(statistics.median(each), "wall") for each in (ours, theirs))
+        lines.append([f"{int(size):,}", *times, compare(theirs, ours)])
+    return format_table(["Size", "Unisono", PEERS["redis"], "Unisono is"], lines)

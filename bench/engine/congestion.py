@@ -8,12 +8,14 @@ import json
 import sys
 from typing import Final
 
-from bench.engine.libcpg import CONTROL, RINGS
 from bench.engine.ring import BENCH_DIR, NODES, Client, Row, form, measure
 from bench.results import RESULTS, Metrics, run_metadata
 from tests.rigs.namespaces.cpg_client import build
 from tests.rigs.namespaces.network import run
 
+CONTROL: Final = "corosync"
+RINGS: Final = {CONTROL: ("c", True), "unisono ust": ("u", False), "unisono knet": ("u", True)}
+"""The kind of daemon on each ring, and whether it uses knet."""
 MESSAGE_BYTES: Final = 128_000
 MESSAGES: Final = 203
 WARM_UP_MESSAGES: Final = 20

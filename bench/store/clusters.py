@@ -43,22 +43,19 @@ class _Store(FaultyCluster):
 class Members(_Store):
     """Embedded members that share a replicated dictionary."""
 
-    def start(
-        self, loads: Mapping[int, str], seconds: float = LIFETIME_SECONDS, tree: Path = ROOT
-    ) -> None:
+    def start(self, loads: Mapping[int, str], seconds: float = LIFETIME_SECONDS) -> None:
         """Start all members, and wait until those in `loads` have committed a write.
 
         Args:
             loads: The members that write and are observed, each with "paced" or "flood".
             seconds: The time after which the members exit.
-            tree: The source tree that the members run.
         """
         key = self._data / "key"
         key.touch(0o600)
         key.write_bytes(AUTHKEY)
         peers = [self._endpoint(n, MEMBER_PORT) for n in self.nodes]
-        (script,) = tree.glob("bench/**/failover_load.py")  # its place depends on the version
-        load = "env", f"PYTHONPATH={tree / 'src'}", sys.executable, script
+        script = Path(__file__).with_name("failover_load.py")
+        load = "env", f"PYTHONPATH={ROOT / 'src'}", sys.executable, script
         for n in self.nodes:
             argv = [*load, "member", seconds, loads.get(n, "idle"), self._data, n, *peers]
             self.servers[n] = self.observe(n, *argv) if n in loads else self.spawn(n, "idle", *argv)

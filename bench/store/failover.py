@@ -16,7 +16,6 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from bench.baseline import BASELINE, export_baseline
 from bench.engine.cluster import (
     COROSYNC,
     UNISONO_UST,
@@ -44,8 +43,6 @@ FAULT_SECONDS_MIN: Final = 3.0
 FAULT_SECONDS_MAX: Final = 90.0
 RECOVERED_SECONDS: Final = 1.0
 """Time without a stall after which a cluster counts as having recovered."""
-NOISE: Final = 1.25
-"""The factor by which a gap may exceed the baseline's."""
 STOP_CYCLES: Final = 5
 NORMAL_RATE_SECONDS: Final = 3.0
 SLOW_RATE_SECONDS: Final = 8.0
@@ -147,12 +144,10 @@ class Series(NamedTuple):
     count: int
     experiment: str
     """A key of `EXPERIMENTS`."""
-    victim: int = 0
-    """The node that fails, or 0 for the next one in each trial."""
 
     @property
     def name(self) -> str:
-        return "-".join(str(field) for field in self if field).replace(" ", "-")
+        return "-".join(map(str, self)).replace(" ", "-")
 
     def slots(self, jobs: int) -> int:
         """Return how many of the `jobs` slots one trial occupies."""
@@ -189,24 +184,15 @@ def _rows() -> Iterator[Row]:
     yield Row(name, Series(MEMBERS, 3, "short stutter"), None, 0.85, is_minimum=True)
 
 
-def _baseline_rows() -> Iterator[Row]:
-    """Yield a row for each victim, since a median over all of them would hide the primary."""
-    for fault in ("SIGKILL", "SIGSTOP"):
-        for victim in (1, 2, 3):
-            ours, theirs = (Series(system, 3, fault, victim) for system in (MEMBERS, BASELINE))
-            yield Row(f"{fault}, member {victim} of 3", ours, theirs, NOISE)
-
-
 def _start(cluster: FaultyCluster, series: Series, trial: int, options: argparse.Namespace) -> int:
     """Start the servers and one writer, and return the victim."""
-    victim = series.victim or trial % series.count + 1
+    victim = trial % series.count + 1
     if isinstance(cluster, Etcd):
         victim = cluster.start(options.programs / "usr/bin/etcd")
         cluster.start_client(_writer(cluster, victim))
     elif isinstance(cluster, Members):
         load = "flood" if series.experiment == "short stutter" else "paced"
-        tree = options.output / BASELINE if series.system == BASELINE else ROOT
-        cluster.start({_writer(cluster, victim): load}, tree=tree)
+        cluster.start({_writer(cluster, victim): load})
     else:
         assert isinstance(cluster, Daemons)
         cluster.start(*cluster.nodes)
@@ -220,7 +206,7 @@ def _start(cluster: FaultyCluster, series: Series, trial: int, options: argparse
 
 @contextmanager
 def _cluster(series: Series, trial: int, output: Path) -> Iterator[FaultyCluster]:
-    if series.system in (MEMBERS, BASELINE, ETCD):
+    if series.system in (MEMBERS, ETCD):
         cluster = (Etcd if series.system == ETCD else Members)(series.count, output)
     else:
         cluster = Daemons(series.system, series.count)
@@ -272,10 +258,7 @@ def _judge(row: Row, results: Sequence[Metrics]) -> list[str]:
 
 def _compare(options: argparse.Namespace) -> list[list[str]]:
     """Run the selected rows and return the table, starting with its header."""
-    if options.baseline:
-        export_baseline(options.output / BASELINE)
-    candidates = _baseline_rows() if options.baseline else _rows()
-    rows = [row for row in candidates if options.only.search(row.name)]
+    rows = [row for row in _rows() if options.only.search(row.name)]
     selected = dict.fromkeys(s for row in rows for s in (row.series, row.control) if s)
     if any(series.system == ETCD for series in selected):
         unpack("etcd", "etcd-server", directory=options.programs)
@@ -314,9 +297,6 @@ def _parse_arguments() -> argparse.Namespace:
     parser.add_argument("--jobs", type=int, default=4, help="concurrent clusters (default: 4)")
     parser.add_argument(
         "--only", type=re.compile, default="", metavar="REGEX", help="run only matching rows"
-    )
-    parser.add_argument(
-        "--baseline", action="store_true", help=f"compare members with commit {BASELINE} instead"
     )
     parser.add_argument("--soak", action="store_true", help="count false exclusions instead")
     parser.add_argument(

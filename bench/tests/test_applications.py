@@ -14,6 +14,7 @@ from bench.applications import pages, report
 from bench.applications.__main__ import TABLES
 from bench.applications.sessions import Sessions, Worker
 from bench.applications.workloads import hand_over
+from bench.breadth.report import worst_rows
 from bench.pairs import Ratio, alternate
 
 
@@ -48,8 +49,8 @@ def test_ratio_is_taken_within_each_round() -> None:
     ("ours", "expected"),
     [
         ([110, 150, 200], "1.50x faster (1.10-2.00)"),
-        ([99, 150, 200], "inconclusive (1.50x, 0.99-2.00)"),
-        ([50, 80, 100], "inconclusive (0.80x, 0.50-1.00)"),
+        ([99, 150, 200], "inconclusive: 1.50x faster (0.99-2.00)"),
+        ([50, 80, 100], "inconclusive: 1.25x slower (1.00-2.00)"),
         ([20, 25, 50], "**4.00x slower (2.00-5.00)**"),
     ],
 )
@@ -59,32 +60,28 @@ def test_a_difference_must_show_in_every_round(ours: list[float], expected: str)
     assert text.replace("\N{MULTIPLICATION SIGN}", "x").replace("\N{EN DASH}", "-") == expected
 
 
-@pytest.mark.parametrize(
-    ("unit", "ours", "expected"),
-    [
-        ("/s", [110, 150, 200], "1.50x faster"),
-        ("/s", [99, 150, 200], "inconclusive (1.50x faster)"),
-        ("/s", [50, 80, 100], "inconclusive (1.25x slower)"),
-        ("/s", [20, 25, 50], "**4.00x slower**"),
-        ("µs", [20, 25, 50], "4.00x faster"),
-        ("µs", [110, 150, 200], "**1.50x slower**"),
-    ],
-)
-def test_summary_has_one_ratio_and_a_verdict(unit: str, ours: list[float], expected: str) -> None:
-    result = report.collect(unit, {report.CURRENT: ours, "other": [100] * 3})
-    text = report.summarise_speed(result, "other")
-    assert text.replace("\N{MULTIPLICATION SIGN}", "x") == expected
-
-
-def test_summary_shows_ten_reads_without_and_with_the_lease() -> None:
-    rounds = {report.CURRENT: [50], report.LEASED: [400], report.POSTGRES: [100]}
+def test_summary_has_the_notation_of_the_tables() -> None:
+    rounds = {report.CURRENT: [110, 150, 200], report.COROSYNC: [100] * 3}
     results = {
-        report.PAGES: report.collect("/s", rounds),
-        report.PAGE_ALONE: report.collect("µs", rounds),
+        report.STREAM: report.collect("/s", rounds),
+        report.WAITING: report.collect("µs", rounds),
     }
-    text = report.summary({"reads": results}).replace("\N{MULTIPLICATION SIGN}", "x")
-    assert "ten reads for each write | **2.00x slower** | 2.00x faster |" in text
-    assert '`reads="leased"` | 4.00x faster | **4.00x slower** |' in text
+    text = report.summary({"corosync": results})
+    text = text.replace("\N{MULTIPLICATION SIGN}", "x").replace("\N{EN DASH}", "-")
+    assert "messages, beside Corosync | 1.50x faster (1.10-2.00) |" in text
+    assert "each message, beside Corosync | **1.50x slower (1.10-2.00)** |" in text
+
+
+def test_worst_rows_show_one_step_of_each_row_at_its_larger_size() -> None:
+    def row(**ratios: float) -> list[dict[str, Any]]:
+        return [{x: {"unisono": {"cpu": n}, "redis": {"cpu": 1}} for x, n in ratios.items()}]
+
+    rows = {"a": {"900": row(get=9), "1000": row(get=2, put=3)}, "b": {"1": row(get=4)}}
+    lines = worst_rows(rows).splitlines()[2:]
+    assert [each.split(" | ")[:2] for each in lines] == [
+        ["| `b`, 1", "get"],
+        ["| `a`, 1,000", "put"],
+    ]
 
 
 def test_rates_must_be_higher_and_times_lower() -> None:
@@ -100,8 +97,9 @@ def test_rates_must_be_higher_and_times_lower() -> None:
 
 def test_leased_reads_have_their_own_ratios_and_verdicts() -> None:
     rounds = {report.CURRENT: [50], report.LEASED: [200], report.POSTGRES: [100]}
-    results = {row: report.collect("/s", rounds) for row in (report.PAGES, report.UPDATES)}
-    assert [each.ratio.median for each in report.list_targets({"reads": results})] == [2, 2]
+    results = {row: report.collect("/s", rounds) for row in (report.PAGES, report.RATE)}
+    assert [each.ratio.median for each in report.list_targets({"reads": results})] == [2]
+    assert [each.ratio.median for each in report.list_targets({"fleet": results})] == [0.5, 2]
     without, leased = report.comparison(results).splitlines()[3:5]
     assert re.search(r"2\.00. slower", without)
     assert re.search(r"4\.00. faster.*2\.00. faster", leased)
@@ -109,8 +107,8 @@ def test_leased_reads_have_their_own_ratios_and_verdicts() -> None:
 
 def test_target_that_was_not_run_has_no_verdict() -> None:
     files = pages.render_files({})
-    assert "targets -->\n\nNot measured yet.\n\n<!-- end -->" in files[pages.PAGE]
-    assert "| etcd | not measured yet | not measured yet |" in files[pages.README]
+    assert "fleet -->\n\nNot measured yet.\n\n<!-- end -->" in files[pages.PAGE]
+    assert "beside etcd | not measured yet |" in files[pages.README]
     assert not report.list_commit_targets({}, "other")
 
     results = {report.RATE: report.collect("/s", {report.POSTGRES: [100]})}

@@ -1,0 +1,1 @@
+"""`Queue` beside the libraries for jobs that its users would otherwise pick."""
