@@ -22,15 +22,19 @@ from unisono._base.errors import (
     CsError,
     JobGone,
     LeaseLost,
+    LockBusy,
     PermissionDenied,
+    QueueEmpty,
     QuotaExceeded,
     StorageError,
     Unavailable,
     UnisonoError,
     UsageError,
+    WaitStopped,
 )
 from unisono.engine.values import Batch, Gap, GroupMember, Message, Reason, Ring, View
-from unisono.store.client.entries import Enqueued, Entry, Job, KeyEvent, Put
+from unisono.store.client.decisions import GiveUp, Retry
+from unisono.store.client.entries import Enqueued, Entry, Job, JobInfo, KeyEvent, Put
 from unisono.store.client.fences import timeout
 from unisono.store.client.sync.admin import Admin
 from unisono.store.client.sync.cluster import Cluster
@@ -40,6 +44,7 @@ from unisono.store.client.sync.dictionary import Dict, DictMirror, KeyWatch, Sca
 from unisono.store.client.sync.job_queue import Queue
 from unisono.store.client.sync.lease import Lease
 from unisono.store.client.sync.locks import Acquisition, Barrier, Lock
+from unisono.store.wire.calls import JobHolder
 
 _ON_FIRST_USE = {
     "Group": "unisono.engine.client.sync.group",
@@ -78,21 +83,27 @@ __all__ = [
     "Enqueued",
     "Entry",
     "Gap",
+    "GiveUp",
     "Group",
     "GroupMember",
     "Job",
     "JobGone",
+    "JobHolder",
+    "JobInfo",
     "KeyEvent",
     "KeyWatch",
     "Lease",
     "LeaseLost",
     "Lock",
+    "LockBusy",
     "Message",
     "PermissionDenied",
     "Put",
     "Queue",
+    "QueueEmpty",
     "QuotaExceeded",
     "Reason",
+    "Retry",
     "Ring",
     "Scan",
     "Set",
@@ -101,6 +112,7 @@ __all__ = [
     "UnisonoError",
     "UsageError",
     "View",
+    "WaitStopped",
     "connect",
     "embedded",
     "timeout",

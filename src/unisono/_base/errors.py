@@ -184,6 +184,49 @@ class Unavailable(UnisonoError, TimeoutError):
     """
 
 
+class LockBusy(Unavailable):
+    """A lock was not acquired in time because others hold it. The cluster has answered.
+
+    Unlike an outage, this uses up an attempt of the job whose handler raises it.
+
+    Example:
+        >>> try:
+        ...     async with cluster.lock("report"), cluster.lock("report", timeout=0):
+        ...         pass
+        ... except unisono.LockBusy:
+        ...     print("busy")
+        busy
+    """
+
+
+class QueueEmpty(Unavailable):
+    """`Queue.reserve` has found no ready job in time. The cluster has answered.
+
+    Example:
+        >>> jobs = await cluster.open("jobs", unisono.Queue[str])
+        >>> try:
+        ...     async with jobs.reserve(timeout=0):
+        ...         pass
+        ... except unisono.QueueEmpty:
+        ...     print("nothing to do")
+        nothing to do
+    """
+
+
+class WaitStopped(Unavailable):
+    """A block of a lock or a job has not begun, because its `stop` event is set.
+
+    Example:
+        >>> (stop := asyncio.Event()).set()
+        >>> try:
+        ...     async with cluster.lock("report", stop=stop):
+        ...         pass
+        ... except unisono.WaitStopped:
+        ...     print("stopped")
+        stopped
+    """
+
+
 class PermissionDenied(UnisonoError):
     """The client and the members do not accept each other's credentials, or a call is not allowed.
 

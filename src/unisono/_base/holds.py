@@ -119,6 +119,8 @@ class Hold:
     ) -> None:
         self.keeper, self.state, self.lease = keeper, state, state.id
         self.on_loss = on_loss
+        self.on_notices: Callable[[], object] | None = None
+        """For an owner of several holdings, which looks for them in `LeaseState.notices`."""
         self.key = key
         """The `(kind, number)` by which renewals report its loss, or the token of a lock."""
         self.loss = state.end_reason
@@ -185,6 +187,8 @@ class Hold:
             key = ("locks", self.key) if isinstance(self.key, int) else self.key
             if key in self.state.notices:
                 self.lose(BROKEN if key[0] == "locks" else TAKEN_AWAY)
+            if self.on_notices is not None:
+                self.keeper.callbacks.append(self.on_notices)
         if self in self.state.armed and now >= self.deadline:
             overrun = f"held for longer than its ttl of {self._ttl} seconds"
             self.lose(overrun if self.deadline == self.ttl_deadline else LEASE_EXPIRED)

@@ -335,3 +335,44 @@ def test_blocking_candidate_withdraws_without_closing_its_connection() -> None:
             stop.set()
             assert candidate.result() is None
         assert isinstance(cluster.lock("leader").acquire(wait=False), blocking.Acquisition)
+
+
+# -- blocks ----------------------------------------------------------------------------------------
+
+
+def test_acquisition_is_a_fenced_block_that_releases_it() -> None:
+    def fail_inside(held: Any) -> None:
+        with held as same:
+            with pytest.raises(UsageError, match="already in use"), held:
+                pass
+            assert same.is_held
+            raise OSError("oops")
+
+    def write_too_late(held: Any) -> None:
+        with held:
+            rival.admin.break_lock("job", force=True)
+            items.set("key", 1)
+
+    with Store() as store:
+        cluster, rival = store.connect_blocking(lease=300), store.connect_blocking(lease=300)
+        items, lock = cluster.open("items", blocking.Dict), cluster.lock("job")
+        first = lock.acquire(wait=False)
+        with pytest.raises(OSError, match="oops"):
+            fail_inside(first)
+        with pytest.raises(LeaseLost, match="released"):
+            fail_inside(first)
+        with pytest.raises(LeaseLost):
+            write_too_late(lock.acquire(wait=False))
+        assert items.get("key") is None
+
+
+@modelled
+async def test_block_of_an_acquisition_is_cancelled_when_it_is_lost(
+    client: ModelClient, other: ModelClient
+) -> None:
+    held = await asyncio.create_task(client.lock("job", ttl=1).acquire())
+    assert held is not None
+    with pytest.raises(LeaseLost, match="ttl"):
+        async with held:
+            await asyncio.sleep(LEASE)
+    assert await other.lock("job").acquire(timeout=1)

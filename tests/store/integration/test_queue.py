@@ -17,7 +17,7 @@ import unisono
 from tests.support.cases import fuzzed
 from unisono import CommitUnknown, Job, LeaseLost, Queue, QuotaExceeded, Unavailable, UsageError
 from unisono.store import limits
-from unisono.store.client.aio.job_queue import Consumer
+from unisono.store.client.aio.reservations import Consumer
 from unisono.store.server.watches import OFFER_SECONDS
 from unisono.store.state.catalog import Catalog
 from unisono.store.wire.calls import LeaseCalls, ObjectCalls, QueueCalls

@@ -44,8 +44,8 @@ from unisono._base.version import VERSION
 from unisono.contrib._celery.claims import Claim
 from unisono.contrib._celery.store import CeleryStore, is_in_worker, persist, persist_in_worker
 from unisono.contrib._chunks import CHUNK_BYTES, is_reference
-from unisono.store.client.sync.job_queue import Reservation
 from unisono.store.client.sync.primitives import Event
+from unisono.store.client.sync.reservations import Reservation
 from unisono.store.limits import QUEUES_PER_WAIT_MAX, RESERVATIONS_PER_LEASE_MAX
 
 LOG: Final = logging.getLogger("unisono")

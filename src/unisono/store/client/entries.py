@@ -1,10 +1,13 @@
 """The records that the methods of `Dict` and `Queue` take and return."""
 
 from collections.abc import Callable
-from datetime import timedelta
-from typing import Generic, Literal, NamedTuple, Protocol
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, Protocol
 
-from unisono.store.wire.calls import JobRow
+from unisono._base.errors import UsageError
+from unisono.replication.levels import RAISE_ADVICE
+from unisono.store.wire.calls import JobHolder, JobRecord, JobRow, JobState
+from unisono.store.wire.keys import decode_key_for_display
 from unisono.store.wire.values import K, V
 
 
@@ -86,7 +89,7 @@ class Put(NamedTuple, Generic[V]):
 
 
 class Enqueued(NamedTuple):
-    """The result of `Queue.put` with a key.
+    """The result of `Queue.put` with a key. It is true if the job is new.
 
     Example:
         >>> jobs = await cluster.open("jobs", unisono.Queue[str])
@@ -101,6 +104,13 @@ class Enqueued(NamedTuple):
     is_new: bool
     """Whether this call has added that job."""
 
+    def __bool__(self) -> bool:
+        return self.is_new
+
+
+class _NotAtThisLevel(UsageError, AttributeError):
+    """The members have not sent an attribute. Tools that inspect objects expect the second base."""
+
 
 class Job(Generic[V]):
     """A job of a `Queue`.
@@ -110,6 +120,7 @@ class Job(Generic[V]):
         queue: The name of its queue.
         attempt: The number of the current or last attempt, starting at 1.
         error: Why the last unsuccessful attempt ended, or None if there has been none.
+        is_last_attempt: Whether the job becomes a dead letter if this attempt fails.
 
     Example:
         >>> jobs = await cluster.open("jobs", unisono.Queue[str])
@@ -119,7 +130,17 @@ class Job(Generic[V]):
         resize 1 None
     """
 
-    __slots__ = ("_data", "_decode", "_reservation", "_value", "attempt", "error", "id", "queue")
+    __slots__ = (
+        "_data",
+        "_decode",
+        "_reservation",
+        "_value",
+        "attempt",
+        "error",
+        "id",
+        "is_last_attempt",
+        "queue",
+    )
 
     def __init__(self, queue: str, row: JobRow, decode: Callable[[bytes], V]) -> None:
         self.queue = queue
@@ -129,6 +150,15 @@ class Job(Generic[V]):
         self.attempt: int = row[2]
         self.error: str | None = row[3] or None
         self._decode = decode
+        if len(row) > 4:
+            self.is_last_attempt: bool = row[4:][0]
+
+    if not TYPE_CHECKING:  # a type checker would accept any attribute
+
+        def __getattr__(self, name: str) -> object:
+            if name != "is_last_attempt" and not (type(self) is JobInfo and name in self.__slots__):
+                return object.__getattribute__(self, name)
+            raise _NotAtThisLevel(f"a job's {name} needs format level 6: {RAISE_ADVICE}")
 
     @property
     def value(self) -> V:
@@ -139,9 +169,82 @@ class Job(Generic[V]):
                 Open the queue without a type to read it.
         """
         if self._data is not None:
-            self._value = self._decode(self._data)
+            try:
+                self._value = self._decode(self._data)
+            except UsageError as error:
+                problem = f"job {self.id} of Queue {self.queue!r}: {error}"
+                raise UsageError(problem) from error.__cause__
             self._data = None
         return self._value
 
     def __repr__(self) -> str:
         return f"Job(id={self.id}, attempt={self.attempt}, error={self.error!r})"
+
+
+class JobInfo(Job[V]):
+    """A job as `Queue.get` or a listing has found it.
+
+    Its times are in UTC and in whole seconds, by the clock of a member. They are None for what has
+    happened before the cluster reached format level 6.
+
+    Attributes:
+        state: `ready`, `delayed`, `reserved`, `dead`, or `blocked` behind a reserved job whose key
+            it has.
+        key: The key that it was put with, if any.
+        priority: Its priority.
+        attempts: How often it may fail.
+        interruptions: How many of its attempts were interrupted, which does not count as failing.
+        created_at: When it was put.
+        due_at: When its first attempt was due, or when it was last retried as a dead letter.
+        started_at: When its current or last attempt began, if there has been one.
+        remaining: An estimate of the seconds that are left of its delay or pause, or of its
+            deadline while it is reserved. It is None if there is no such limit.
+        holder: The process that has reserved it, if any.
+        successor: The ID of the job that is blocked behind it, if any.
+
+    Example:
+        >>> jobs = await cluster.open("jobs", unisono.Queue[str])
+        >>> _ = await jobs.put("resize", key="photo/7", delay=60)
+        >>> job = await jobs.get(key="photo/7")
+        >>> job.state, job.attempt, round(job.remaining, -1)
+        ('delayed', 0, 60.0)
+    """
+
+    __slots__ = (
+        "attempts",
+        "created_at",
+        "due_at",
+        "holder",
+        "interruptions",
+        "key",
+        "priority",
+        "remaining",
+        "started_at",
+        "state",
+        "successor",
+    )
+
+    def __init__(self, queue: str, row: JobRecord, decode: Callable[[bytes], V]) -> None:
+        super().__init__(queue, row, decode)
+        if len(row) < len(JobRecord._fields):  # a member of 0.6.0 has answered
+            return
+        record = JobRecord._make(row[: len(JobRecord._fields)])
+        self.state: JobState = record.state
+        self.key: Any = None if record.key is None else decode_key_for_display(record.key)
+        self.priority: int = record.priority
+        self.attempts: int = record.attempts
+        self.interruptions: int = record.interruptions
+        self.created_at: datetime | None = _to_datetime(record.created_at)
+        self.due_at: datetime | None = _to_datetime(record.due_at)
+        self.started_at: datetime | None = _to_datetime(record.started_at)
+        self.remaining: float | None = None if record.timer_ms is None else record.timer_ms / 1000
+        self.holder: JobHolder | None = record.holder and JobHolder._make(record.holder)
+        self.successor: int | None = record.successor
+
+    def __repr__(self) -> str:
+        names = "id", "state", "attempt", "error", "holder"
+        return f"JobInfo({', '.join(f'{x}={getattr(self, x, None)!r}' for x in names)})"
+
+
+def _to_datetime(seconds: int) -> datetime | None:
+    return datetime.fromtimestamp(seconds, UTC) if seconds else None

@@ -26,9 +26,11 @@ from unisono._base.errors import (
     ClusterError,
     CommitUnknown,
     LeaseLost,
+    LockBusy,
     Unavailable,
     UnisonoError,
     UsageError,
+    WaitStopped,
 )
 from unisono._base.holds import (
     CLOCK_RATE_RATIO_MAX,
@@ -49,9 +51,10 @@ from unisono.store.client.aio.primitives import (
     spawn,
     track_leftovers,
 )
-from unisono.store.client.aio.session import Session, WaitOptions
+from unisono.store.client.aio.session import Completion, Session, WaitOptions
 from unisono.store.client.fences import Fence, FencedBlock, seconds_left, watch_exit, watched_exit
-from unisono.store.client.stopping import STOP_POLL_SECONDS, STOPPED, StopFlag, Stopped, check_stop
+from unisono.store.client.remote.requests import Outcome
+from unisono.store.client.stopping import STOPPED, StopFlag, Stopped, check_stop
 from unisono.store.wire.calls import LockCalls
 from unisono.store.wire.messages import NAME_BYTES_MAX
 from unisono.store.wire.payloads import LockHolder, LockInfo, to_holders, to_info
@@ -137,8 +140,8 @@ class Lock:
     ) -> Call[Acquisition | None]:
         """Acquire the lock without a block. Only the handles from `Acquisition.open` are fenced.
 
-        Release the acquisition, or leave one with a `ttl` to expire. If the call gives up or
-        raises, its request is withdrawn.
+        Release the acquisition, use it in `async with`, or leave one with a `ttl` to expire. If the
+        call gives up or raises, its request is withdrawn.
 
         Args:
             wait: If False, give up instead of waiting for another holder.
@@ -151,7 +154,8 @@ class Lock:
             The acquisition, or None if `stop` is set, or if the lock is busy and `wait` is False.
 
         Raises:
-            Unavailable: If the time is up.
+            LockBusy: If others still hold the lock when the time is up.
+            Unavailable: If the cluster has not answered by then. `LockBusy` derives from it.
             QuotaExceeded: If this client has too many lock requests.
             UsageError: If the caller would wait inside its own block on this object, the name is
                 in use with another number of permits, the grace period is too long for the lease,
@@ -183,7 +187,7 @@ class Lock:
             if await acquisition._obtain(seconds if wait else 0, stop):
                 return acquisition
             if wait:
-                raise Unavailable(f"lock {self._name!r} was not acquired in time: it is not free")
+                raise LockBusy(f"lock {self._name!r} was not acquired in time: it is not free")
         return None
 
     def release(self) -> Awaitable[None]:
@@ -243,7 +247,7 @@ class Lock:
             acquisition._exit_watch = watch_exit(self, acquisition._abort_block)
             acquisition._frame_id = id(sys._getframe(1)) if acquisition._exit_watch else None
             if not await self._acquire(acquisition, True, self._timeout, self._stop):
-                raise Unavailable(f"lock {self._name!r} was not acquired: {STOPPED}")
+                raise WaitStopped(f"lock {self._name!r} was not acquired: {STOPPED}")
             acquisition._begin_block()
         except BaseException:
             acquisition._vacate()
@@ -274,11 +278,15 @@ class Lock:
         return acquisition._end_block(error)
 
 
+@watched_exit
 class Acquisition:
     """One grant of a `Lock`, as returned by `async with` and `Lock.acquire`.
 
     Any code that is given this object may use and release it, also in another thread. It never
     stands for a later grant of the same lock.
+
+    The result of `Lock.acquire` can begin one `async with` block, which is like that of the lock
+    itself: it fences its writes, and releases the lock at its end.
 
     Nothing interrupts a blocking call or a computation when the lock is lost. Before a step outside
     the cluster, test `is_held` or call `check`. To be safe against a pause just after that, pass
@@ -287,8 +295,8 @@ class Acquisition:
 
     Example:
         >>> if held := await cluster.lock("report").acquire(wait=False):
-        ...     print(held.is_held)
-        ...     await held.release()
+        ...     async with held:
+        ...         print(held.is_held)
         True
     """
 
@@ -388,6 +396,28 @@ class Acquisition:
             self._block.is_open = False
         self._let_go()
         return defer(self._settle)
+
+    async def __aenter__(self) -> Acquisition:
+        if self._block is not None:
+            raise UsageError(f"lock {self._terms.name!r} is already in use by a block")
+        try:
+            self._owner, self._exit_watch = _identify_caller(), watch_exit(self, self._abort_block)
+            if reason := self._claim.end_reason or self._claim.hold.poll():
+                raise LeaseLost(f"lost lock {self._terms.name!r}: {reason}")
+            self._begin_block()
+        except BaseException:
+            self._vacate()
+            raise
+        return self
+
+    def __aexit__(
+        self,
+        exc_type: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> Call[None]:
+        self._exit_watch = None  # only with an event loop
+        return self._end_block(error)
 
     async def _settle(self) -> None:
         if self._claim.left:
@@ -556,7 +586,7 @@ class Claim:
         self.token = 0
         """The fencing token, once the application may use the grant."""
         self.end_reason = ""
-        self.ended = Event()
+        self._waits: dict[Outcome, None] = {}
         self.on_loss: Callable[[str], object] | None = None
         self.left: Event | None = None
         """It exists once the claim is released, and is set when the ticket is gone."""
@@ -594,13 +624,24 @@ class Claim:
         """Return False if `seconds` or the deadline pass before the claim ends. Raises Stopped."""
         now = self._session.now
         end = now() + (seconds_left(seconds) or 0.0)
-        while not self.ended.is_set() and (left := end - now()) > 0:
-            if stop is not None and stop.is_set():
-                raise Stopped
-            await self.ended.wait(
-                min(left, limits.TTL_SECONDS_MAX if stop is None else STOP_POLL_SECONDS)
-            )
-        return self.ended.is_set()
+        woken = Completion()
+        self._waits[wait := Outcome(notify=woken.notify)] = None
+        try:
+            if stop is not None and not self.end_reason and end > now():
+                self._session.heed(stop, wait)
+            while not self.end_reason and (left := end - now()) > 0:
+                if woken.error:
+                    raise woken.error
+                await woken.wait(min(left, limits.TTL_SECONDS_MAX))
+        finally:
+            wait.is_done = True
+            del self._waits[wait]
+        return bool(self.end_reason)
+
+    def _end(self, reason: str) -> None:
+        self.end_reason = self.end_reason or reason
+        for wait in [*self._waits]:
+            wait.finish(None)
 
     def _check_terms(self) -> None:
         grace, seconds = self._terms.grace, self.hold.state.seconds
@@ -663,8 +704,7 @@ class Claim:
             self._narrow_overlap()
         elif reason == LEASE_EXPIRED and (problem := session.explain_unavailability()):
             reason = f"{reason} ({problem})"
-        self.end_reason = self.end_reason or reason
-        self.ended.set()
+        self._end(reason)
         if self.token and session.is_closed and not self.hold.watchers:
             self.release()
         elif self.token:
@@ -708,8 +748,7 @@ class Claim:
                 if self.token:
                     _owners.discard(self._owner)
             hold.release()
-            self.end_reason = self.end_reason or "it was released"
-            self.ended.set()
+            self._end("it was released")
             while self._on_release:
                 self._on_release.pop()()
 

@@ -11,7 +11,7 @@ from asyncio import sleep
 from collections.abc import Callable, Coroutine, Generator
 from contextvars import Context
 from functools import partial
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, Self, TypeAlias, TypeVar
 
 from unisono._os import native
 from unisono._os.loss_guard import LossGuard, call_on
@@ -128,11 +128,8 @@ defer: Final = Deferred
 """Calls a function with the given arguments once the result is awaited."""
 
 
-class CommandFuture(asyncio.Future[Any]):
-    """A future that also implements the coroutine protocol, so that a task can run it.
-
-    `await` and `gather` treat it as a future, and never call `send`, `throw` or `close`.
-    """
+class _PlainFuture(asyncio.Future[Any]):
+    """The outcome of a call."""
 
     __slots__ = ("call", "convert", "poller")
     call: Outcome | None
@@ -171,7 +168,13 @@ class CommandFuture(asyncio.Future[Any]):
             call.is_done, self.call = True, None
         return super().cancel(msg)
 
-    def send(self, _value: None, /) -> "CommandFuture":
+
+class _RunningFuture(_PlainFuture):
+    """A future that also implements the coroutine protocol, so that a task can run it."""
+
+    __slots__ = ()
+
+    def send(self, _value: None, /) -> Self:
         """Take one step of `Future.__await__`."""
         if self.done():
             raise StopIteration(self.result())
@@ -186,3 +189,23 @@ class CommandFuture(asyncio.Future[Any]):
     def close(self) -> None:
         """Stop waiting for the result."""
         self.cancel()
+
+
+class CommandFuture(_RunningFuture):
+    """A future or a coroutine, whichever it is first taken for.
+
+    `create_task` accepts only coroutines, and `gather` would be much slower with them. But
+    `asyncio.wait` refuses them, also if `ensure_future` has returned them as futures.
+    """
+
+    __slots__ = ()
+
+    @property
+    def _asyncio_future_blocking(self) -> bool:  # type: ignore[override]  # `isfuture` reads it
+        self.__class__ = _PlainFuture  # type: ignore[assignment]  # the layout is the same
+        return self._asyncio_future_blocking
+
+    def send(self, value: None, /) -> Self:
+        """Take the first step as a coroutine."""
+        self.__class__ = _RunningFuture  # type: ignore[assignment]  # likewise
+        return self.send(value)

@@ -106,6 +106,8 @@ class Session(Driver):
         super()._reset()
         self.now = self.core.now
         self.stranded: set[ref[fences.FencedBlock]] = set()
+        self._stoppable: list[tuple[StopFlag, Outcome]] = []
+        self._stop_timer: ClientTimer | None = None
 
     @property
     def status(self) -> messages.Status:
@@ -191,21 +193,26 @@ class Session(Driver):
                 if loss := hold.poll():
                     raise LeaseLost(f"cannot keep waiting: {loss}")
                 hold.queries = [query, *[each for each in hold.queries if not each.is_done]]
-        return self._call(query if stop is None else self._heed(stop, query), convert)
+        return self._call(query if stop is None else self.heed(stop, query), convert)
 
-    def _heed(self, stop: StopFlag, request: _Request) -> _Request:
+    def heed(self, stop: StopFlag, request: _Request) -> _Request:
         """Have a request fail once `stop` is set, and return it. Raises Stopped."""
-
-        def poll() -> None:
-            if stop.is_set():
-                request.fail(Stopped())
-            elif not request.is_done:
-                self.call_later(STOP_POLL_SECONDS, poll)
-
         if stop.is_set():
             raise Stopped
-        poll()
+        with self.mutex:
+            self._stoppable.append((stop, request))
+            if self._stop_timer is None or self._stop_timer.callback is None:
+                self._stop_timer = self.call_later(STOP_POLL_SECONDS, self._poll_stops)
         return request
+
+    def _poll_stops(self) -> None:
+        """Look at all `stop` events in one step. A timer for each would keep a process busy."""
+        self._stoppable = [each for each in self._stoppable if not each[1].is_done]
+        if self._stoppable:
+            self._stop_timer = self.call_later(STOP_POLL_SECONDS, self._poll_stops)
+        for stop, request in self._stoppable:
+            if stop.is_set():
+                request.fail(Stopped())
 
     # -- commands ----------------------------------------------------------------------------------
 
@@ -270,7 +277,7 @@ class Session(Driver):
             return self.refuse(to, error)
         deadline, patience = self.find_limits(timeout, waits)
         request = Command(deadline, patience, to, call.name, captured, size)
-        return self._call(request if stop is None else self._heed(stop, request), convert)
+        return self._call(request if stop is None else self.heed(stop, request), convert)
 
     def refuse(self, to: WriteDestination, error: ClusterError) -> Any:
         """Fail a command that is too large through its result, so that others around it go on."""
@@ -318,7 +325,7 @@ class Session(Driver):
         """Keep the connection going until it is in some state. Raises Unavailable."""
         forks.check()
         request = Condition(*self.find_limits(timeout, waits), is_met, needs_session)
-        return self._call(request if stop is None else self._heed(stop, request), None)
+        return self._call(request if stop is None else self.heed(stop, request), None)
 
     def call_later(self, seconds: float, callback: Callable[[], object]) -> ClientTimer:
         """Run a callback under the mutex, after a time on the lease clock."""

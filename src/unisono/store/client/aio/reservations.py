@@ -1,0 +1,376 @@
+"""How a process reserves the jobs of a `Queue`, and hands them back.
+
+A `Consumer` waits for jobs and reserves them under the connection's lease. Each `Reservation` then
+lasts until the application acknowledges or releases the job, or until the block of an `Attempt`
+ends.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from itertools import islice
+from math import inf
+from typing import Any, Final, Generic, NoReturn
+
+from unisono._base.errors import CommitUnknown, LeaseLost, Unavailable, UnisonoError, UsageError
+from unisono._base.holds import Hold
+from unisono.replication.levels import RAISE_ADVICE
+from unisono.store.client.aio.primitives import IS_BLOCKING, Call, Event, LossGuard, defer
+from unisono.store.client.aio.session import Session
+from unisono.store.client.decisions import (
+    GiveUp,
+    Retry,
+    describe_error,
+    encode_reason,
+    is_fault_of_store,
+    unwrap,
+)
+from unisono.store.client.entries import Job
+from unisono.store.client.fences import seconds_left
+from unisono.store.client.remote.requests import CLOSED, WriteDestination, encode_name
+from unisono.store.client.stopping import StopFlag, Stopped
+from unisono.store.wire.calls import RELEASE_UNTOUCHED, A, CommandType, JobRow, QueueCalls
+from unisono.store.wire.values import V
+
+LOG: Final = logging.getLogger("unisono")
+DEADLINE_SECONDS_PER_BLOCK: Final = 5e-6
+"""The pause between two searches for overdue blocks, which keeps their total cost linear."""
+
+
+class Consumer(Generic[V]):
+    """What the reservations of one `Queue` object have in common."""
+
+    def __init__(self, session: Session, name: str, decode: Callable[[bytes], V]) -> None:
+        self.session, self.name, self.decode = session, name, decode
+        self.destination = WriteDestination(QueueCalls.kind, encode_name(name))
+        self.has_backlog = False
+        """Whether a job is likely to be ready, so that the next request need not read first."""
+        self._shared: SharedHold | None = None
+
+    async def find_ready(
+        self, others: Sequence[Consumer[V]], end: float, stop: StopFlag | None
+    ) -> Consumer[V] | None:
+        """Wait for a queue that may have a job. Return None at the time `end`, or when stopped."""
+        if stop is not None and stop.is_set():
+            return None
+        if self.has_backlog:
+            return self
+        position = None
+        with suppress(Stopped):
+            position = await self._wait((*[each.destination.name for each in others],), end, stop)
+        is_stopped = stop is not None and stop.is_set()
+        return None if position is None or is_stopped else [self, *others][position]
+
+    async def _wait(
+        self, others: tuple[bytes, ...], end: float, stop: StopFlag | None
+    ) -> int | None:
+        read, wait = self.session.read, QueueCalls.wait if others else QueueCalls.wait_alone
+        if (seconds := end - self.session.now()) == inf:
+            return await read(wait, self.name, others, waits=True, stop=stop)
+        if seconds > 0:
+            with suppress(Unavailable):
+                return await read(wait, self.name, others, waits=True, timeout=seconds, stop=stop)
+        # Only an answer tells an empty queue from an outage.
+        return await read(QueueCalls.find_ready, self.name, others, stop=stop)
+
+    async def take(
+        self,
+        count: int | None,
+        deadline_ms: int | None,
+        timeout: float | None,
+        others: Sequence[Consumer[V]] = (),
+        stop: StopFlag | None = None,
+    ) -> list[tuple[Job[V], Reservation]]:
+        """Wait for jobs, and reserve them as `request` does."""
+        timeout = seconds_left(timeout)
+        end = inf if timeout is None else self.session.now() + timeout
+        while consumer := await self.find_ready(others, end, stop):
+            if taken := await consumer.request(count, deadline_ms, end, stop):
+                return taken
+        return []
+
+    async def request(
+        self, count: int | None, deadline_ms: int | None, end: float, stop: StopFlag | None
+    ) -> list[tuple[Job[V], Reservation]]:
+        """Reserve up to `count` jobs, or with None, one that runs immediately.
+
+        In an outage, return none before the time `end`, and raise Unavailable after it. Return
+        none if `stop` is set.
+        """
+        session, shared, taken = self.session, None, []
+        tickets = [*islice(iter(session.next_number, None), count or 1)]
+        try:
+            shared = self._shared and self._shared.join(tickets)
+            if shared is None:
+                hold = await session.hold(stop=stop)
+                shared = self._shared = SharedHold(session, self.name, hold, tickets)
+            to = shared.destination
+            if count is None:
+                row = await session.write(
+                    to, QueueCalls.reserve, (tickets[0], deadline_ms), stop=stop
+                )
+                rows = [row] if row else []
+            else:
+                rows = await session.write(to, QueueCalls.take, (tickets, deadline_ms), stop=stop)
+            self.has_backlog = len(rows) == len(tickets)
+            if not self.has_backlog:
+                shared.leave(*tickets[len(rows) :])
+            for ticket, row in zip(tickets, rows, strict=False):
+                reservation = Reservation(self, shared, ticket)
+                whole = row if row[1] is not None else await reservation.add_value(row)
+                if job := reservation.decode(whole):
+                    taken.append((job, reservation))
+        except BaseException as error:
+            self.has_backlog = False
+            if shared is not None:
+                for ticket in tickets:
+                    Reservation(self, shared, ticket).end(RELEASE_UNTOUCHED, (ticket,))
+            has_lapsed = isinstance(error, LeaseLost) and shared and shared.hold.loss
+            if has_lapsed or isinstance(error, Stopped):
+                return []
+            if not isinstance(error, Unavailable | CommitUnknown):
+                raise
+            if self.session.now() < end:
+                return []
+            raise Unavailable(f"cannot reserve a job of queue {self.name!r}: {error}") from None
+        return taken
+
+
+class SharedHold:
+    """One hold on the connection's lease, and one timer, for reservations that overlap in time.
+
+    `join` and `leave` need no mutex: each writes before it reads what the other writes.
+    """
+
+    def __init__(self, session: Session, name: str, hold: Hold, tickets: list[int]) -> None:
+        self.hold, hold.on_loss, hold.on_notices = hold, self._on_loss, self._on_notices
+        self.destination = WriteDestination(QueueCalls.kind, encode_name(name), hold.lease)
+        self._session = session
+        self._tickets: dict[int, tuple[LossGuard, float] | None] = dict.fromkeys(tickets)
+        """The guard and the deadline of each ticket whose block is running."""
+        self._is_closed = False
+        self._due = inf
+        self._cancel_timer: Callable[[], object] = lambda: None
+
+    def join(self, tickets: list[int]) -> SharedHold | None:
+        """Keep the lease renewed for tickets. Return None if that takes a new hold."""
+        self._tickets.update(dict.fromkeys(tickets))
+        if self._is_closed or self.hold.loss or self.hold.is_inherited:
+            self.leave(*tickets)
+            return None
+        return self
+
+    def leave(self, *tickets: int) -> None:
+        """Undo `join` and `watch`. This is idempotent."""
+        for ticket in tickets:
+            self._tickets.pop(ticket, None)
+        if not self._tickets:
+            self._is_closed = True
+            if not self._tickets:
+                self._cancel_timer()
+                self.hold.release()
+
+    def watch(self, ticket: int, deadline_ms: int | None) -> LossGuard:
+        """Interrupt the caller once its job is no longer reserved, unless it is a thread."""
+        guard, due = LossGuard(), inf
+        if deadline_ms is not None and not IS_BLOCKING:
+            due = self._session.now() + deadline_ms / 1000
+        with self._session.mutex:
+            self._tickets[ticket] = guard, due
+            if due < self._due:
+                self._set_timer(due)
+        return guard
+
+    def _set_timer(self, due: float) -> None:
+        self._cancel_timer()
+        self._due = due
+        if due < inf:
+            seconds = due - self._session.now()
+            self._cancel_timer = self._session.call_later(seconds, self._on_timer).cancel
+
+    def _on_timer(self) -> None:
+        now, next_due = self._session.now(), inf
+        for guard, due in filter(None, [*self._tickets.values()]):
+            if due <= now:
+                guard.cancel("the deadline has passed")
+            else:
+                next_due = min(next_due, due)
+        self._set_timer(max(next_due, now + len(self._tickets) * DEADLINE_SECONDS_PER_BLOCK))
+
+    def _on_loss(self, reason: str) -> None:
+        for guard, _ in filter(None, [*self._tickets.values()]):
+            guard.cancel(reason)
+
+    def is_taken_away(self, ticket: int) -> bool:
+        """Return True if a renewal has reported that a job was cancelled or taken back."""
+        return (QueueCalls.kind, ticket) in self.hold.state.notices
+
+    def _on_notices(self) -> None:
+        for ticket, watched in [*self._tickets.items()]:
+            if watched and self.is_taken_away(ticket):
+                watched[0].cancel("it was cancelled or taken back")
+
+
+class Reservation:
+    """A request for one job, and then the claim to it.
+
+    Only the first way of ending it counts, except that an acknowledgement always does.
+    """
+
+    __slots__ = (
+        "_consumer",
+        "_ending",
+        "_has_ended",
+        "_is_acknowledged",
+        "_is_gone",
+        "_job",
+        "is_at_level_6",
+        "is_from_take",
+        "shared",
+        "ticket",
+    )
+
+    def __init__(self, consumer: Consumer[Any], shared: SharedHold, ticket: int) -> None:
+        self._consumer, self.shared, self.ticket = consumer, shared, ticket
+        self._job, self._has_ended, self._is_acknowledged = 0, False, False
+        self._is_gone = self.is_at_level_6 = self.is_from_take = False
+        self._ending: Event | None = None
+
+    def __str__(self) -> str:
+        return f"job {self._job} of queue {self._consumer.name!r}"
+
+    @property
+    def _is_open(self) -> bool:
+        return not (self._has_ended or self.shared.hold.is_inherited)
+
+    async def add_value(self, row: JobRow) -> JobRow:
+        """Fetch a value that was too large for the reply. It remains None if the job is lost."""
+        consumer, arguments = self._consumer, (self.shared.hold.lease, self.ticket)
+        return (
+            row[0],
+            await consumer.session.read(QueueCalls.value, consumer.name, arguments),
+            *row[2:],
+        )
+
+    def decode(self, row: JobRow) -> Job[Any] | None:
+        """Return the job, or end the reservation if the job is lost or cannot be decoded."""
+        consumer, hold, self._job = self._consumer, self.shared.hold, row[0]
+        if row[1] is None or hold.loss:
+            self.end(RELEASE_UNTOUCHED, (self.ticket,))
+            return None
+        job = Job(consumer.name, row, consumer.decode)
+        job._reservation, self.is_at_level_6 = self, hasattr(job, "is_last_attempt")
+        try:
+            _ = job.value
+        except Exception as error:  # noqa: BLE001  # the application's validators have run
+            self.fail(error, is_interrupted=False)
+            LOG.warning("Cannot decode %s: %s", self, error)
+            return None
+        return job
+
+    def acknowledge(self, *, wait: bool = True) -> Call[None]:
+        """Delete the job. Raises LeaseLost, CommitUnknown or UsageError."""
+        if wait:
+            return self.commit_acknowledgement()
+        if self.shared.hold.is_inherited:  # a child usually ends with os._exit, and would drop it
+            raise UsageError(f"a forked child must wait for the acknowledgement of {self}")
+        if self._consumer.session.is_closed:
+            raise self._describe_closure()
+        self.end_with_success()
+        return defer(_do_nothing)
+
+    async def commit_acknowledgement(self) -> None:
+        """Delete the job, and repeat that in the background if it is not confirmed."""
+        session, to = self._consumer.session, self._consumer.destination
+        try:
+            if not self._is_gone:
+                await session.write(to, QueueCalls.discard, (self._job,), is_fenced=False)
+                self.on_gone()
+        except UnisonoError as error:
+            self._raise_unconfirmed(error)
+        finally:
+            self.end_with_success()
+
+    def on_gone(self) -> None:
+        """Record that the deletion of the job has been committed."""
+        self._is_gone = self._is_acknowledged = True
+        self.end_with_success()
+
+    def end_with_success(self) -> None:
+        """Delete the job in the background, unless that is done or under way."""
+        if not self._is_acknowledged:
+            self._consumer.session.acknowledge(self._consumer.name, self._job)
+        if self.shared.is_taken_away(self.ticket):  # or every renewal would report it again
+            self.end(RELEASE_UNTOUCHED, (self.ticket,))
+        self._is_acknowledged = self._has_ended = True
+        self.shared.leave(self.ticket)
+
+    def hand_back(self, command: CommandType[A, None], arguments: A, *, wait: bool) -> Call[None]:
+        """Return the job to its queue with a command. Raises CommitUnknown."""
+        if wait and self._is_open:
+            return self._commit_end(command, arguments)
+        self.end(command, arguments)
+        return defer(_do_nothing)
+
+    async def _commit_end(self, command: CommandType[A, None], arguments: A) -> None:
+        session, to = self._consumer.session, self._consumer.destination
+        try:
+            await session.write(to, command, arguments, is_fenced=False)
+            self._has_ended = True
+        except UnisonoError as error:
+            with suppress(LeaseLost):  # closing has returned the job
+                self._raise_unconfirmed(error)
+        finally:
+            self.end(command, arguments)
+
+    def plan_failure(
+        self, error: BaseException, *, is_interrupted: bool
+    ) -> tuple[CommandType[Any, None], tuple[object, ...]]:
+        """Return the command that an error calls for, and its arguments. Raises UsageError."""
+        reason = encode_reason(describe_error(error := unwrap(error)))
+        pause_ms = error._delay_ms if isinstance(error, Retry) else None
+        if pause_ms is not None or isinstance(error, GiveUp):
+            if not self.is_at_level_6:  # a refused command would leave the job reserved
+                raise UsageError(f"{type(error).__name__} needs format level 6: {RAISE_ADVICE}")
+            return QueueCalls.reschedule, (self.ticket, reason, pause_ms)
+        if is_fault_of_store(error):
+            return QueueCalls.postpone, (self.ticket, reason)
+        return QueueCalls.fail, (self.ticket, reason, is_interrupted)
+
+    def fail(self, error: BaseException, *, is_interrupted: bool) -> None:
+        """End the attempt in the background. Raises UsageError if `error` needs a higher level."""
+        try:
+            self.end(*self.plan_failure(error, is_interrupted=is_interrupted))
+        except UsageError as refusal:
+            self.end(*self.plan_failure(refusal, is_interrupted=False))
+            raise
+
+    async def settle(self) -> None:
+        """Wait for the command from `end`, as far as the cluster allows."""
+        if self._ending is not None:
+            await self._consumer.session.settle(self._ending)
+
+    def _raise_unconfirmed(self, error: UnisonoError) -> NoReturn:
+        if not isinstance(error, UsageError):
+            problem = f"the cluster has not confirmed the end of {self}"
+            raise CommitUnknown(f"{problem}: it may run again") from error
+        if self._consumer.session.is_closed:
+            raise self._describe_closure() from None
+        raise error
+
+    def _describe_closure(self) -> LeaseLost:
+        return LeaseLost(f"lost {self}, which may run again: {CLOSED}")
+
+    def end(self, command: CommandType[A, None], arguments: A) -> None:
+        """End the reservation in the background, unless its lease ends first."""
+        if self._is_open:
+            consumer, lease = self._consumer, self.shared.hold.lease
+            self._ending = consumer.session.clean_up(command, consumer.name, arguments, lease=lease)
+        self._has_ended = True
+        self.shared.leave(self.ticket)
+
+
+async def _do_nothing() -> None:
+    """Stand for the result of a call that does not wait."""

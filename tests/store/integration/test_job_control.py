@@ -1,0 +1,263 @@
+"""What handlers, producers and operators decide about jobs, in the simulator."""
+
+import asyncio
+import logging
+from contextlib import suppress
+from datetime import timedelta
+from typing import Any
+
+import pytest
+
+from tests.store.integration.test_queue import QueueCluster, collect, run_for, simulated, take
+from unisono import (
+    GiveUp,
+    Job,
+    JobGone,
+    JobInfo,
+    LeaseLost,
+    LockBusy,
+    Queue,
+    QueueEmpty,
+    Retry,
+    Unavailable,
+    UsageError,
+    WaitStopped,
+)
+from unisono.store import limits
+
+
+async def find(jobs: Queue[Any], *job: Any, **key: Any) -> JobInfo[Any]:
+    found = await jobs.get(*job, **key)
+    assert found is not None
+    return found
+
+
+async def fail(jobs: Queue[Any], error: Exception) -> None:
+    with pytest.raises(type(error)):
+        async with jobs.reserve(timeout=0):
+            raise error
+
+
+# -- handlers --------------------------------------------------------------------------------------
+
+
+@simulated
+async def test_retry_sets_the_pause_and_counts(lab: QueueCluster, jobs: Queue[Any]) -> None:
+    async def handle(job: Job[Any]) -> None:
+        seen.append((round(lab.sim.now - start), job.is_last_attempt, job.error))
+        raise Retry("later", delay=timedelta(seconds=4 * (job.attempt - 1)))
+
+    job_id = await jobs.put(0, attempts=3, backoff=1000)
+    seen, start = list[object](), lab.sim.now
+    await run_for(20, jobs.consume(handle))
+    assert seen == [(0, False, None), (0, False, "Retry: later"), (4, True, "Retry: later")]
+    assert (await find(jobs, job_id)).state == "dead"
+
+
+@simulated
+async def test_decision_wins_over_its_cause(lab: QueueCluster, jobs: Queue[Any]) -> None:
+    retry, give_up = Retry(), GiveUp()
+    retry.__cause__ = give_up.__cause__ = Unavailable("down")
+    job_id = await jobs.put(0, backoff=0)
+    await fail(jobs, retry)
+    await fail(jobs, ExceptionGroup("task group", [give_up]))
+    job = await find(jobs, job_id)
+    assert (job.state, job.attempt, job.attempts) == ("dead", 2, 25)
+    assert job.error == "GiveUp: Unavailable: down"
+
+
+@pytest.mark.parametrize("delay", [-1, float("nan"), float("inf"), "60"])
+def test_retry_refuses_a_pause_that_makes_no_sense(delay: Any) -> None:
+    with pytest.raises(UsageError, match="delay must be from 0"):
+        Retry(delay=delay)
+    with pytest.raises(UsageError, match=r"Retry\(delay=60\)"):
+        Retry(60)
+
+
+@simulated
+async def test_taken_job_can_fail(lab: QueueCluster, jobs: Queue[Any]) -> None:
+    errors = OSError("disk"), Retry(delay=600), GiveUp("gone")
+    await asyncio.gather(*(jobs.put(n, backoff=100) for n in range(3)))
+    await asyncio.gather(*map(jobs.fail, await jobs.take(3), errors))
+    found = [(x.state, x.attempt, x.remaining and x.remaining > 500) async for x in jobs.jobs()]
+    assert found == [("delayed", 1, False), ("delayed", 1, True), ("dead", 1, None)]
+
+
+@simulated
+async def test_busy_lock_uses_an_attempt(lab: QueueCluster, jobs: Queue[Any]) -> None:
+    async def handle(_job: Job[Any]) -> None:
+        async with lab.cluster.lock("report", timeout=0.1):
+            pass
+
+    job_id = await jobs.put(0, attempts=2, backoff=0)
+    await lab.cluster.lock("report").acquire()
+    await run_for(5, jobs.consume(handle))
+    job = await find(jobs, job_id)
+    assert (job.state, job.attempt, str(job.error)[:9]) == ("dead", 2, "LockBusy:")
+
+
+@simulated
+async def test_each_end_of_a_wait_differs_from_an_outage(
+    lab: QueueCluster, jobs: Queue[Any]
+) -> None:
+    async def enter(block: Any) -> type[Exception]:
+        with pytest.raises(Unavailable) as caught:
+            async with block:
+                pass
+        return caught.type
+
+    async def try_all(**options: Any) -> list[type[Exception]]:
+        blocks = lab.cluster.lock("report", **options), jobs.reserve(**options)
+        return await asyncio.gather(*map(enter, blocks))
+
+    await lab.cluster.lock("report").acquire()
+    asyncio.get_running_loop().call_later(1, (stop := asyncio.Event()).set)
+    assert await try_all(stop=stop) == [WaitStopped, WaitStopped]
+    assert await try_all(timeout=0) == await try_all(timeout=1) == [LockBusy, QueueEmpty]
+    lab.members[1].kill()
+    assert await try_all(timeout=0) == await try_all(timeout=1) == [Unavailable, Unavailable]
+
+
+def test_only_failures_are_logged_as_errors(caplog: pytest.LogCaptureFixture) -> None:
+    async def handle(job: Job[Any]) -> None:
+        raise {"retry": Retry(delay=0), "gone": JobGone(job.queue, job.id)}[job.value]
+
+    async def scenario(_lab: QueueCluster, jobs: Queue[Any]) -> None:
+        await asyncio.gather(jobs.put("retry", attempts=2), jobs.put("gone"))
+        await run_for(1, jobs.consume(handle))
+        assert [(x.value, x.state) async for x in jobs.jobs()] == [("retry", "dead")]
+
+    with caplog.at_level(logging.INFO, "unisono"):
+        QueueCluster().run(scenario)
+    assert [x.levelname for x in caplog.records if "Queue('jobs')" in x.message] == [
+        "INFO",
+        "ERROR",
+    ]
+
+
+# -- producers -------------------------------------------------------------------------------------
+
+
+@simulated
+async def test_replacement_keeps_its_place_but_not_its_id(
+    lab: QueueCluster, jobs: Queue[Any]
+) -> None:
+    old, _ = await jobs.put("old", key="page"), await jobs.put("other")
+    duplicate = await jobs.put("dropped", key="page")
+    new = await jobs.put("new", key="page", replace=True)
+    assert (bool(old), bool(duplicate), bool(new)) == (True, False, True)
+    assert (await jobs.discard(old), await jobs.get(old)) == (False, None)
+    assert [await take(jobs), await take(jobs)] == [("new", 1), ("other", 1)]
+    with pytest.raises(UsageError, match="needs a key"):
+        await jobs.put("job", replace=True)
+
+
+@pytest.mark.parametrize("ending", ["success", "failure", "give up", "deadline", "take back"])
+def test_last_edit_runs_after_the_job_in_progress(ending: str) -> None:
+    async def scenario(_lab: QueueCluster, jobs: Queue[Any]) -> None:
+        await jobs.put(1, key="page")
+        with suppress(OSError, GiveUp, LeaseLost):
+            async with jobs.reserve(deadline=5):
+                await jobs.put(2, key="page", replace=True)
+                last = await jobs.put(3, key="page", replace=True)
+                assert (await find(jobs, key="page")).successor == last.id
+                assert [x.value async for x in jobs.jobs("blocked")] == [3]
+                assert await jobs.take(timeout=0) == []
+                if error := {"failure": OSError, "give up": GiveUp}.get(ending):
+                    raise error
+                if ending == "take back":
+                    await jobs.take_back(key="page")
+                await asyncio.sleep(0 if ending == "success" else 100)
+        assert (await take(jobs), await collect(jobs.jobs())) == ((3, 1), [])
+
+    QueueCluster().run(scenario)
+
+
+# -- operators -------------------------------------------------------------------------------------
+
+
+@simulated
+async def test_job_shows_its_holder_and_times(lab: QueueCluster, jobs: Queue[Any]) -> None:
+    async def hang(queue: Queue[Any]) -> None:
+        await take(queue, 1000, deadline=500)
+
+    put = await jobs.put("stuck", key=("page", 7), delay=10, priority=3)
+    worker = lab.spawn(1, hang)
+    await asyncio.sleep(30)
+    job = await find(jobs, key=("page", 7))
+    assert (job.id, job.key, job.state, job.priority) == (put.id, ("page", 7), "reserved", 3)
+    assert job.created_at and job.started_at and job.remaining and job.holder
+    assert 10 <= (job.started_at - job.created_at).total_seconds() <= 11
+    assert round(job.remaining, -1) == 480
+    assert job.holder == (f"process-{worker.pid}", job.holder.host, worker.pid)
+    assert [x.holder async for x in jobs.reserved()] == [job.holder]
+
+
+@pytest.mark.parametrize("action", ["take_back", "cancel"])
+def test_operator_frees_a_stuck_consumer(action: str) -> None:
+    async def scenario(lab: QueueCluster, jobs: Queue[Any]) -> None:
+        stuck, _ = await jobs.put("stuck", attempts=2), await jobs.put("healthy")
+        first, second = (asyncio.create_task(take(jobs, 20)) for _ in range(2))
+        await asyncio.sleep(1)
+        start = lab.sim.now
+        assert await getattr(jobs, action)(stuck)
+        assert not await getattr(jobs, action)(stuck)
+        with pytest.raises(LeaseLost, match="cancelled or taken back"):
+            await first
+        assert lab.sim.now - start < 3
+        assert await second == ("healthy", 1)
+        found = [(x.state, x.interruptions, x.is_last_attempt) async for x in jobs.jobs()]
+        assert found == ([] if action == "cancel" else [("ready", 1, False)])
+        session = jobs._session.core.writer.session
+        assert session is not None and not session.notices
+
+    QueueCluster().run(scenario)
+
+
+@simulated
+async def test_key_finds_the_live_job_and_then_the_latest_dead_one(
+    lab: QueueCluster, jobs: Queue[Any]
+) -> None:
+    for value in range(2):
+        await jobs.put(value, key="hook")
+        await fail(jobs, GiveUp())
+    await jobs.put(2, key="hook")
+    for value in 2, 1, 0:
+        assert (await find(jobs, key="hook")).value == value
+        assert await jobs.cancel(key="hook")
+    assert (await jobs.get(key="hook"), await jobs.cancel(key="hook")) == (None, False)
+
+
+@simulated
+async def test_mistakes_in_naming_a_job_are_explained(lab: QueueCluster, jobs: Queue[Any]) -> None:
+    wrong: Any = "page"
+    for call in jobs.get, jobs.cancel, jobs.take_back:
+        with pytest.raises(UsageError, match="pass a key as key="):
+            await call(wrong)
+        with pytest.raises(UsageError, match="either a job's ID or a key"):
+            await call(1, key="page")
+    with pytest.raises(UsageError, match="one of ready, delayed, reserved, dead, blocked"):
+        await collect(jobs.jobs(wrong))
+    job_id = await jobs.put("text")
+    job = await find(await lab.cluster.open("jobs", Queue[int]), job_id)
+    with pytest.raises(UsageError, match=f"job {job_id} of Queue 'jobs': "):
+        _ = job.value
+
+
+def test_listing_by_state_spans_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(_lab: QueueCluster, jobs: Queue[Any]) -> None:
+        await asyncio.gather(*(jobs.put(n, delay=100 * (n % 2)) for n in range(9)))
+        assert [x.value async for x in jobs.jobs()] == [*range(9)]
+        assert [x.value async for x in jobs.jobs("delayed")] == [1, 3, 5, 7]
+
+    monkeypatch.setattr(limits, "JOB_PAGE_ROWS", 2)
+    QueueCluster().run(scenario)
+
+
+def test_answer_of_an_older_member_says_what_is_missing() -> None:
+    row: Any = [7, b"", 1, "oops"]
+    job = JobInfo("jobs", row, bytes)
+    assert repr(job) == "JobInfo(id=7, state=None, attempt=1, error='oops', holder=None)"
+    for name in "is_last_attempt", "holder":
+        with pytest.raises(UsageError, match="raise-level"):
+            getattr(job, name)
