@@ -232,6 +232,28 @@ def test_standard_iteration_reads_pages_at_level_6(
 
 
 @simulated(nodes=2)
+async def test_only_large_stored_response_is_confirmed_by_itself(cluster: AisCluster) -> None:
+    async with (
+        ais.connect(cluster.user("alice")) as session,
+        session.checkpoint("t") as table,
+        session.queue("q") as queue,
+    ):
+        (client,) = replica(cluster, 1).requests._clients.values()
+
+        async def count_unconfirmed() -> int:
+            await asyncio.sleep(0.01)
+            return session._link.connection.core._last_number - client.confirmed
+
+        await table.set("a", bytes(KIB))
+        assert await count_unconfirmed() == 1
+        await table.get("a")
+        assert await count_unconfirmed() == 1
+        await session.send("q", bytes(KIB))
+        await queue.get()
+        assert await count_unconfirmed() == 0
+
+
+@simulated(nodes=2)
 async def test_named_lock_is_released_and_closed_in_one_entry(cluster: AisCluster) -> None:
     async with ais.connect(cluster.user("alice")) as session:
         async with session.lock("l"):

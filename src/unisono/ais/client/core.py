@@ -33,10 +33,11 @@ from unisono.ais.limits import (
     AIS_NOTIFICATIONS_UNREAD_MAX,
     AIS_REQUEST_BYTES_MAX,
     AIS_REQUESTS_PER_CONNECTION_MAX,
+    AIS_RESPONSE_BYTES_EXEMPT,
 )
 from unisono.ais.services.delivery_queue import lost_event
 from unisono.ais.wire.bounds import check_record
-from unisono.ais.wire.ckpt import SectionsChanged
+from unisono.ais.wire.ckpt import Read, SectionsChanged
 from unisono.ais.wire.clm import ClusterView
 from unisono.ais.wire.evt import EventDelivered, Unsubscribe
 from unisono.ais.wire.lck import Lock, Locked, LockStatus, LockWanted, Recalled, Renewed, Unlock
@@ -170,6 +171,8 @@ class Core:
         """The number of frames from the last read that have been processed."""
         self._last_number = 0
         self._confirmed_up_to = 0
+        self._last_large = 0
+        """The last request whose response may count against its user's quota until confirmed."""
         self._pending: dict[int, Any] = {}
         """The requests that have no response yet, by number."""
         self._abandoned: set[int] = set()
@@ -241,6 +244,8 @@ class Core:
         self.check()
         if self._deferred and type(request) is Close:
             self._send_deferred()
+        if not self._pending:
+            self._confirm()
         number = self._last_number + 1
         translated = self.handles.to_daemon(request)
         frame = encode_frame(FrameKind.REQUEST, translated, number)  # may raise, so do it first
@@ -457,7 +462,9 @@ class Core:
             self.fail(ClusterError(CsError.MESSAGE_ERROR, text))
         self.version += 1
         self._handled, self._input.frames = 0, []
-        self._confirm()
+        # Otherwise the next request takes the acknowledgement along, and the daemon wakes up once.
+        if self._pending or self._last_large > self._confirmed_up_to:
+            self._confirm()
         return True
 
     def on_disconnect(self, reason: str) -> None:
@@ -527,6 +534,8 @@ class Core:
                 self._undo(None, self.handles.on_response(self._pending[number], result))
             return
         request = self._pending[number]
+        if len(response.body) > AIS_RESPONSE_BYTES_EXEMPT and type(request) is not Read:
+            self._last_large = max(self._last_large, number)
         if type(request) in STATEFUL_REQUESTS:
             if not isinstance(result, Refusal):
                 result = self.handles.on_response(request, result)
