@@ -145,7 +145,7 @@ class Cmap(ConfigVersion):
         """Return the value of one key, without visiting the configured and written ones."""
         if map_id is Map.STATS:
             return self.statistics.read(name).get(name)
-        return self._merge(name, self._compute(name))
+        return self._merge(name, {} if name in self._written.values else self._compute(name))
 
     def _compute(self, prefix: str) -> dict[str, Value]:
         """Return the computed keys that start with `prefix`, and possibly others."""
