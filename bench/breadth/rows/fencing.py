@@ -1,7 +1,9 @@
 """The fencing daemon and its agent, beside fence_virt."""
 
+import sys
 import time
 from contextlib import ExitStack
+from typing import Any
 
 from bench.breadth.lab import BIN, Lab, row
 
@@ -9,13 +11,10 @@ from bench.breadth.lab import BIN, Lab, row
 @row(100, 1000)
 def fencing(lab: Lab, n: int) -> None:
     """One host with `n` VMs of libvirt's test driver."""
+    from bench.breadth.fenced import describe_domain
     from tests.interop.fencing.fencing_host import OURS, THEIRS, FencingHost
 
-    domains = "".join(
-        f"<domain type='test'><name>vm{i}</name><uuid>{i:08x}-1111-4111-8111-111111111111</uuid>"
-        "<memory>8192</memory><os><type>hvm</type></os></domain>"
-        for i in range(n)
-    )
+    domains = "".join(map(describe_domain, range(n)))
     (lab.dir / "node.xml").write_text(f"<node>{domains}</node>")
     configuration = (
         'fence_virtd { listener = "multicast"; backend = "libvirt"; }\n'
@@ -54,3 +53,48 @@ def fencing(lab: Lab, n: int) -> None:
             for action in "status", "off", "on", "off", "on", "reboot":  # the first ones warm up
                 with lab.timed(f"{action}, with one VM", 1, system):
                     ask(action, "test")
+
+
+@row(100, 1000)
+def fencing_cluster(lab: Lab, n: int) -> None:
+    """Three hosts in cluster mode, with `n` VMs of libvirt's test driver between them."""
+    from tests.interop.fencing.fencing_cluster import OFF, FencingCluster
+    from tests.rigs.namespaces.ring import LONG_TIMEOUTS, RingLab
+
+    class Hosts(FencingCluster):
+        def start_daemon(self, host: int) -> None:
+            space = self.network.host(host)
+            file = space.path("/run/fence_virt.conf")
+            text = file.read_text().replace('backend = "qmp"', 'backend = "libvirt"')
+            text = text.replace('qmp { path = "/run/machines"', 'libvirt { uri = "test:///default"')
+            file.write_text(text.replace("cluster {", 'cluster { hook = "no";'))
+            argv = [sys.executable, "-m", "bench.breadth.fenced", lab.dir / "pauses"]
+            argv += [n * (host - 1) // 3, n * host // 3, "-F", "-f", "/run/fence_virt.conf"]
+            self.daemons[host] = space.start(*argv, "--instance", "/run/fenced", log=self.log(host))
+
+    def make_ring(kinds: str, **options: Any) -> RingLab:
+        return lab.enter_context(RingLab(kinds, totem=LONG_TIMEOUTS, **options))
+
+    hosts = Hosts(make_ring, "uuu")
+    with lab.timed("start, per VM", n):
+        lab.enter_context(hosts)
+        daemons = *hosts.daemons.values(), *hosts.lab.daemons.values()
+        lab.pids["unisono"] = [each.pid for each in daemons]
+        assert hosts.ask("status", "vm0") == 0
+        time.sleep(2)  # each host acquires its VMs
+    for step, action, expected in (
+        ("status", "status", 0),
+        ("off", "off", 0),
+        ("status of a VM that is off", "status", OFF),
+        ("on", "on", 0),
+        ("reboot", "reboot", 0),
+        ("list", "list", 0),
+        ("monitor", "monitor", 0),
+    ):
+        with lab.timed(step, 3):
+            for host in range(3):
+                assert hosts.ask(action, f"vm{n * host // 3}") == expected, action
+    with lab.timed("unisono status"):
+        hosts.lab.run(1, str(BIN / "unisono"), "status", "--seconds=0", "--instance=/run/fenced")
+    with lab.timed("idle, per second", 4):
+        time.sleep(4)

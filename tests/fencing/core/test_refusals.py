@@ -9,6 +9,7 @@ from tests.fencing.core.test_gone_vms import PREVIOUS
 from tests.fencing.core.test_versions import install
 from tests.simulation.model_cluster import ModelCluster
 from unisono.fencing.core.backend import UNSURE_TEXT, Outcome
+from unisono.fencing.core.inquiry import Inquiry
 from unisono.fencing.core.versions import HostVersion
 from unisono.fencing.wire.protocol import OFF
 
@@ -37,6 +38,15 @@ def test_checks_agree_with_requests_for_saved_vms() -> None:
         assert await s.world.start(s.vm, 2)
         await asyncio.sleep(1)
         assert predict(s) == [{}] * 3
+
+    play(script, ALL, kind=ModelCluster)
+
+
+def test_list_predicts_nothing_for_running_vms(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def script(s: Script) -> None:
+        monkeypatch.delattr(Inquiry, "predict")
+        assert sorted(await s.list_machines(1)) == ["vm1", "vm2"]
+        monkeypatch.undo()
 
     play(script, ALL, kind=ModelCluster)
 

@@ -6,9 +6,9 @@ confirms that this host still has quorum and has missed no operation.
 
 import asyncio
 import secrets
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection
 from contextlib import suppress
-from typing import Final
+from typing import Final, TypeAlias
 
 from unisono._base.config.grammar import printable
 from unisono._base.errors import CommitUnknown, UsageError
@@ -44,6 +44,8 @@ RETRY_SECONDS: Final = 1.0
 VM_ACTIONS: Final = (OFF, REBOOT, ON, STATUS, EXPLAIN)
 """The actions that target a single VM."""
 HANDLING: Final = Result(Outcome.DONE, "this host is handling the request")
+Prediction: TypeAlias = tuple[str, list[HostState]]
+"""A result of `Inquiry.predict`."""
 
 
 class ClusterBackend:
@@ -79,10 +81,11 @@ class ClusterBackend:
             return Inventory((), (reason,))
         finally:
             cluster.forget(inquiry)
+        machines, predict = self._prepare_predictions(verified)
         return Inventory(
             tuple(
-                vm._replace(is_on=vm.is_on or not verified or bool(refusal))
-                for vm, refusal, _ in self._predict(verified)
+                vm if vm.is_on else vm._replace(is_on=not verified or bool(predict(vm)[0]))
+                for vm in machines
             )
         )
 
@@ -101,34 +104,38 @@ class ClusterBackend:
         is_consistent = self._is_current() and all(host.is_unchanged for host in replied)
         return {host.node for host in replied} if is_consistent else None
 
-    def _predict(
+    def _prepare_predictions(
         self, responsive: Collection[int]
-    ) -> Iterator[tuple[Machine, str, list[HostState]]]:
-        """Yield each VM with the result of `Inquiry.predict` for a request to fence it by name."""
+    ) -> tuple[list[Machine], Callable[[Machine], Prediction]]:
+        """Return the VMs, and a function that predicts a request to fence one of them by name."""
         cluster, hosts = self._group.cluster, self.known_hosts()
         machines = cluster.records.machines.without_gone()
         parts = machines.split_by_target()
         refusals = cluster.refusals | {cluster.node: self._group.local.refusals}
-        for vm in machines.list_all(responsive):
-            inquiry = Inquiry("", OFF, vm.name)
-            yield vm, *inquiry.predict(parts[vm.name.lower()], hosts, responsive, refusals)
 
-    def find_blocked(self) -> dict[str, tuple[str, list[HostState]]]:
+        def predict(vm: Machine) -> Prediction:
+            inquiry = Inquiry("", OFF, vm.name)
+            return inquiry.predict(parts[vm.name.lower()], hosts, responsive, refusals)
+
+        return machines.list_all(responsive), predict
+
+    def find_blocked(self) -> dict[str, Prediction]:
         """Return the result of `Inquiry.predict` by name, if only the healthy hosts replied."""
         healthy = {
             node for node, host in self.known_hosts().items()
             if host.presence is Presence.MEMBER and host.is_present and host.record.is_complete
         }  # fmt: skip
-        return {vm.name: (error, hosts) for vm, error, hosts in self._predict(healthy)}
+        machines, predict = self._prepare_predictions(healthy)
+        return {vm.name: predict(vm) for vm in machines}
 
     def find_unfenceable(self) -> dict[str, str]:
         """Return the reason why a request would not succeed now, by the name of each such VM."""
+        return self.explain(self.find_blocked())
+
+    def explain(self, blocked: dict[str, Prediction]) -> dict[str, str]:
+        """Convert a result of `find_blocked` to that of `find_unfenceable`."""
         reason = self._group.unavailable_reason
-        return {
-            name: reason or refusal
-            for name, (refusal, _) in self.find_blocked().items()
-            if reason or refusal
-        }
+        return {name: reason or text for name, (text, _) in blocked.items() if reason or text}
 
     def find_conflicts(self) -> dict[str, str]:
         """Return a warning, by name, for each VM whose name and UUID do not correspond."""

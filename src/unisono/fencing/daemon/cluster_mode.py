@@ -125,11 +125,12 @@ class ClusterMode:
         await asyncio.gather(*self._tasks, return_exceptions=True)
         self.hook.close()
 
-    def status(self, unfenceable: int) -> dict[str, Any]:
-        """Return availability and host counts for the status report, without any VM's name."""
+    def status(self) -> tuple[dict[str, Any], dict[str, str]]:
+        """Return availability and host counts for the status report, and `find_unfenceable`."""
         hosts = self._group.cluster.records.hosts.values()
         known = self.backend.known_hosts().values()
-        blocking = {host.node for _, each in self.backend.find_blocked().values() for host in each}
+        reasons = self.backend.explain(blocked := self.backend.find_blocked())
+        blocking = {host.node for _, each in blocked.values() for host in each}
         migrated = self._group.cluster.records.machines.find_migrated()
         absent = [host for host in known if host.presence in (Presence.NO_DAEMON, Presence.LOST)]
         return {
@@ -138,7 +139,7 @@ class ClusterMode:
             "hosts": sum(host.is_present for host in hosts),
             "hosts_lost": sum(host.record.node in blocking for host in absent),
             "storage_error": self._group.file.error,
-            "unfenceable": unfenceable,
+            "unfenceable": len(reasons),
             "migrated": sorted(vm.name for vm in migrated.values())[:MIGRATED_NAMES_MAX],
             "hosts_guarded": sum(host.is_guarded for host in hosts),
             "hosts_without_daemon": sum(host.presence is Presence.NO_DAEMON for host in known),
@@ -151,7 +152,7 @@ class ClusterMode:
             "trusts_fence_virtd": self._virtd is not None,
             "hook": {"is_installed": self.hook.is_installed, "problem": self.hook.problem},
             "versions": self._describe_versions(),
-        }
+        }, reasons
 
     def _describe_versions(self) -> dict[str, Any]:
         roster, name_of = self._group.cluster.roster, self._group.cluster.name_of

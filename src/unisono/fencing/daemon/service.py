@@ -213,9 +213,10 @@ class FencingService:
             "dropped": dict(statistics.dropped),
         }
         if backend := self._cluster.backend if self._cluster else self._standalone:
-            reasons = backend.find_unfenceable()
             if self._cluster is not None:
-                fencing["cluster"] = self._cluster.status(len(reasons))
+                fencing["cluster"], reasons = self._cluster.status()
+            else:
+                reasons = backend.find_unfenceable()
             fencing["unfenceable"], fencing["unfenceable_vms"] = len(reasons), reasons
             fencing["name_conflicts"] = sorted({*backend.find_conflicts().values()})[:NAMES_MAX]
         return {"daemon": {"version": VERSION, "uptime_seconds": uptime}, "fencing": fencing}
