@@ -295,7 +295,7 @@ def test_queues_are_counted_exactly_and_listed_by_urgency(
         for name in "abcdef":
             await (await node.open(name, unisono.Queue)).put("job", delay=60 * (name == "f"))
         store = await read(node)
-        assert astuple(store.jobs) == (6, 1, 0, 1, pytest.approx(300, abs=2))
+        assert astuple(store.jobs) == (6, 1, 0, 1, pytest.approx(300, abs=2), 0, None, 1)
         assert ([*store.queues], store.queue_count) == (["poison", "old", "a", "b"], 8)
         assert "dead-letters" in summarize_store(store).notes[0]
         assert [
@@ -312,7 +312,7 @@ def test_queues_are_counted_exactly_and_listed_by_urgency(
         for name in "old", "poison":
             await node.delete(name)
         store = await read(node)
-        assert astuple(store.jobs) == (5, 1, 0, 0, pytest.approx(0, abs=2))
+        assert astuple(store.jobs) == (5, 1, 0, 0, pytest.approx(0, abs=2), 0, None, 0)
         assert ([*store.queues], store.queue_count) == ([*"abcd"], 6)
 
     simulate(Cluster(1), work, tmp_path)
@@ -334,5 +334,38 @@ def test_requests_are_measured_but_waiting_and_monitoring_are_not() -> None:
         await items.set("key", 2)
         await event
         assert (await read(node)).read_latency.max_seconds < 1
+
+    simulate(Cluster(1), work)
+
+
+def test_oldest_running_job_is_shown_with_its_holder_to_those_who_may_read_it() -> None:
+    async def work(node: unisono.Cluster) -> None:
+        mail, other = await node.open("mail", unisono.Queue), await node.open("z", unisono.Queue)
+        await mail.put("fails", attempts=1)
+        with suppress(OSError):
+            async with mail.reserve():
+                raise OSError("down")
+        job = await mail.put("hangs")
+        await other.put("runs")
+        async with AsyncExitStack() as stack:
+            await stack.enter_async_context(mail.reserve())
+            await asyncio.sleep(90)
+            await stack.enter_async_context(other.reserve())
+            store = await read(node)
+            assert 90 <= store.jobs.running_seconds <= 92
+            running = store.jobs.oldest_running
+            assert (running.queue, running.id, running.client) == ("mail", job, "(embedded)")
+            text = "\n".join(format_panel(summarize_store(store)))
+            assert f"job {job} of mail, held by (embedded) on {running.host} (pid " in text
+            values = read_values(await node.admin.metrics())
+            assert 90 <= values["unisono_store_oldest_running_job_seconds",] <= 92
+            assert values["unisono_store_queue_oldest_running_job_seconds", "z"] <= 1
+            assert values["unisono_store_failed_attempts_total",] == 1
+            assert values["unisono_store_queue_failed_attempts_total", "z"] == 0
+            status = await node.admin.store_status()
+            hidden = summarize_member(node._route.member, status, (b"z",)).jobs
+            assert (hidden.running_seconds >= 90, hidden.oldest_running) == (True, None)
+        await asyncio.sleep(1)
+        assert (await read(node)).jobs.running_seconds == 0
 
     simulate(Cluster(1), work)

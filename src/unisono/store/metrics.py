@@ -75,13 +75,15 @@ def _first_expiry(store: Overview) -> float | None:
     return min((seconds for seconds in remaining if seconds is not None), default=None)
 
 
-def _job_readers(field: str, name: str, help_text: str) -> dict[Family, _Reader]:
+def _job_readers(
+    field: str, name: str, help_text: str, kind: Kind = Kind.GAUGE
+) -> dict[Family, _Reader]:
     """Return the metric for all queues together, and the one for each listed queue."""
     read = attrgetter(field)
     return {
-        _gauge(name, f"{help_text}, over all queues."): lambda store: read(store.jobs),
-        _gauge(f"queue_{name}", f"{help_text}, for up to 100 readable queues.", "queue"):
-            lambda store: {queue: read(jobs) for queue, jobs in store.queues.items()},
+        _family(kind, name, f"{help_text}, over all queues."): lambda store: read(store.jobs),
+        _family(kind, f"queue_{name}", f"{help_text}, for up to 100 readable queues.", "queue"):
+            lambda store: {x: read(y) for x, y in store.queues.items() if read(y) is not None},
     }  # fmt: skip
 
 
@@ -161,6 +163,12 @@ _READERS: Final[dict[Family, _Reader]] = {
     **_job_readers("reserved", "reserved_jobs", "Jobs that consumers are working on"),
     **_job_readers("dead", "dead_letters", "Jobs that have used up their attempts"),
     **_job_readers("oldest_seconds", "oldest_job_seconds", "Age of the oldest ready job"),
+    **_job_readers(
+        "running_seconds", "oldest_running_job_seconds", "Time since the oldest running job began"
+    ),
+    **_job_readers(
+        "failed_attempts", "failed_attempts_total", "Attempts of jobs that failed", Kind.COUNTER
+    ),
     _gauge("locks", "Locks and semaphores that are held or awaited."):
         lambda store: store.lock_count,
     _gauge("lock_requests", "Holders and waiters of all locks, semaphores and barriers."):

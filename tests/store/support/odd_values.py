@@ -13,7 +13,8 @@ ODD_KEYS: Final[list[Any]] = [
 ODD_VALUES: Final[list[Any]] = [
     *ODD_KEYS,
     *(1.0, -0.0, 1e300, nan, -inf, -(2**4000), [], {}, [(), [1], (1,)], Decimal("1.10")),
-    *(Decimal("-Infinity"), time(1, 2, 3, 4, timezone(timedelta(seconds=-30))), datetime.min),  # noqa: DTZ901
+    *(Decimal("-Infinity"), time(1, 2, 3, 4, timezone(timedelta(seconds=-30)))),
+    datetime.fromisoformat("0001-01-01"),
     *(timedelta.min, timedelta.max, timedelta(1), timedelta(microseconds=-1), timedelta()),
     *({"$uuid": str(UUID(int=1))}, {"$uuid": UUID(int=1)}, {"$items": [[1, 2]]}, {"$tuple": ()}),
     *({"$ref": 1}, {"$set": {"a": 1}}, {"$hex": "0x1", "b": 2}, {"$text": {"$text": 1}}),

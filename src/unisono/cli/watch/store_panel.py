@@ -19,7 +19,14 @@ from unisono.cli.doctor.store_rules import (
 from unisono.cli.health import format_duration
 from unisono.replication.latency import Latency
 from unisono.replication.status import StoreMember, StoreWait
-from unisono.store.server.admin.overview import ROWS_MAX, LockSummary, Overview, QueueSummary
+from unisono.store.server.admin.overview import (
+    ROWS_MAX,
+    HolderSummary,
+    LockSummary,
+    Overview,
+    QueueSummary,
+    RunningSummary,
+)
 
 LABEL_WIDTH: Final = 12
 HEALTHY: Final = "healthy"
@@ -94,7 +101,13 @@ def summarize_store(
         tuple(list_notes(store)),
         f"namespace {store.namespace}, seen from {store.name}",
         tuple(_list_facts(store)),
-        (_list_members(store), _list_queues(store), _list_locks(store), _list_clients(store)),
+        (
+            _list_members(store),
+            _list_queues(store),
+            *_list_running(store),
+            _list_locks(store),
+            _list_clients(store),
+        ),
         _take_sample(store),
         tuple(each.code or each.cause for each in findings),
         store.age_seconds,
@@ -139,6 +152,11 @@ def _list_facts(store: Overview) -> Iterator[tuple[str, str]]:
                 *_format_jobs(store.jobs)
             ),
         )
+    if store.jobs.reserved and store.jobs.running_seconds is not None:
+        text = f"oldest for {format_duration(store.jobs.running_seconds)}"
+        if job := store.jobs.oldest_running:
+            text += f": job {job.id} of {job.queue}, held by {_format_process(job)}"
+        yield "running", text
     yield "objects", f"{store.object_count:,}"
     yield "connections", f"{store.clients.get('connected', 0):,}"
     yield "log", f"index {store.commit_index:,}, view {store.view}, level {store.level}"
@@ -187,6 +205,21 @@ def _list_queues(store: Overview) -> Table:
     return Table("queues", columns, rows, store.queue_count)
 
 
+def _list_running(store: Overview) -> list[Table]:
+    """Return a table with the oldest running job of each listed queue, unless there is none."""
+    queues = sorted(store.queues.values(), key=lambda each: -(each.running_seconds or 0))
+    rows: list[tuple[str, ...]] = [
+        (job.queue, str(job.id), format_duration(x.running_seconds or 0), _format_process(job))
+        for x in queues
+        if (job := x.oldest_running)
+    ]
+    return [Table("running", ("queue", "oldest job", "for", "held by"), rows)] if rows else []
+
+
+def _format_process(holder: HolderSummary | RunningSummary) -> str:
+    return f"{holder.client} on {holder.host} (pid {holder.pid})"
+
+
 def _list_locks(store: Overview) -> Table:
     rows: list[tuple[str, ...]] = [
         (each.name, f"{each.waiters:,}", _format_holders(each)) for each in store.locks
@@ -195,7 +228,7 @@ def _list_locks(store: Overview) -> Table:
 
 
 def _format_holders(lock: LockSummary) -> str:
-    text = ", ".join(f"{each.client} on {each.host} (pid {each.pid})" for each in lock.holders)
+    text = ", ".join(map(_format_process, lock.holders))
     more = lock.holder_count - len(lock.holders)
     return f"{text} and {more:,} more" if more else text or "-"
 

@@ -50,6 +50,17 @@ class ClientSummary:
 
 
 @dataclass(frozen=True, slots=True)
+class RunningSummary:
+    """A reserved job, and the process that holds it."""
+
+    queue: str
+    id: int
+    client: str
+    host: str
+    pid: int
+
+
+@dataclass(frozen=True, slots=True)
 class QueueSummary:
     """The jobs in each state, and how long the first ready one has been due."""
 
@@ -58,6 +69,10 @@ class QueueSummary:
     reserved: int
     dead: int
     oldest_seconds: float
+    running_seconds: float | None = None
+    """For how long the oldest reserved job has been held. Below level 6, that is unknown."""
+    oldest_running: RunningSummary | None = None
+    failed_attempts: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

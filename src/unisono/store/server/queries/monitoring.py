@@ -26,11 +26,15 @@ from unisono.store.server.admin.overview import (
     LockSummary,
     Overview,
     QueueSummary,
+    RunningSummary,
 )
 from unisono.store.server.member import Member
 from unisono.store.server.queries import Query, answers
 from unisono.store.server.queries.locks import describe_holders, list_readable
+from unisono.store.state.catalog import Catalog
 from unisono.store.state.job_indexes import JobCounts
+from unisono.store.state.job_rows import TIMES_LEVEL
+from unisono.store.state.job_table import find_holder
 from unisono.store.wire.calls import AdminCalls
 from unisono.store.wire.payloads import LockHolder
 
@@ -93,6 +97,10 @@ def summarize_member(
     known_at = (wall_time() // 10**9) - int(status.age_seconds or 0)
     inherited = {each.name: getattr(status, each.name) for each in fields(status)}
     remaining = member.client_expiry.list_remaining()
+    names, totals = catalog.objects.queues.select(prefixes, ROWS_MAX), catalog.objects.queues.totals
+    queues = {_text(name): catalog.objects.peek(name).jobs or JobCounts() for name in names}
+    # The client learns who holds the oldest job of all only if it may read that job's queue.
+    stuck = next((name for name, jobs in queues.items() if jobs.oldest == totals.oldest), "")
     assert driver.disk_latency is not None
     return Overview(
         **inherited,
@@ -106,11 +114,8 @@ def summarize_member(
         quota_bytes=catalog.quota_bytes,
         object_count=len(catalog.objects),
         queue_count=catalog.objects.queues.count,
-        jobs=_summarize_jobs(catalog.objects.queues.totals, known_at),
-        queues={
-            _text(name): _summarize_jobs(catalog.objects.peek(name).jobs or JobCounts(), known_at)
-            for name in catalog.objects.queues.select(prefixes, ROWS_MAX)
-        },
+        jobs=_summarize_jobs(catalog, stuck, totals, known_at),
+        queues={name: _summarize_jobs(catalog, name, x, known_at) for name, x in queues.items()},
         lock_count=len(catalog.locks.queues),
         lock_requests=len(catalog.locks.tickets),
         locks=(),
@@ -124,9 +129,15 @@ def summarize_member(
     )
 
 
-def _summarize_jobs(jobs: JobCounts, now: int) -> QueueSummary:
+def _summarize_jobs(catalog: Catalog, queue: str, jobs: JobCounts, now: int) -> QueueSummary:
     age = 0 if jobs.due_at is None else max(0, now - jobs.due_at)
-    return QueueSummary(jobs.ready, jobs.delayed, jobs.reserved, jobs.dead, age)
+    seconds, running = None if jobs.reserved else 0, None
+    if oldest := jobs.oldest:
+        seconds, holder = max(0, now - oldest.started_at), find_holder(catalog.leases, oldest.lease)
+        running = RunningSummary(queue, oldest.id, *holder) if queue else None
+    failures = jobs.failures if catalog.level >= TIMES_LEVEL else None
+    counts = jobs.ready, jobs.delayed, jobs.reserved, jobs.dead
+    return QueueSummary(*counts, age, seconds, running, failures)
 
 
 def _text(name: bytes) -> str:
