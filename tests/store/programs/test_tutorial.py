@@ -18,7 +18,7 @@ ROOT = Path(__file__).parents[3]
 PAGE = ROOT / "docs" / "tutorial" / "web-service.md"
 BLOCK = re.compile(r"(.*?)```(\w+)\n(.*?)```", re.DOTALL)
 COMMAND = re.compile(r"^\$ (.*\n(?:> .*\n)*)((?:[^$].*\n)*)", re.MULTILINE)
-REPEATABLE = re.compile(r"unisono status|curl .*/invoices")
+REPEATABLE = re.compile(r"unisono (status|data dead-letters)|curl .*/invoices")
 """The reads that a reader repeats until the members or the workers have caught up."""
 END = "-- end of the command --"
 CREATE_APP = "app = web.Application()"
