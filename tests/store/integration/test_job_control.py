@@ -23,6 +23,7 @@ from unisono import (
     UsageError,
     WaitStopped,
 )
+from unisono._base.levels import Levels
 from unisono.store import limits
 
 
@@ -261,3 +262,23 @@ def test_answer_of_an_older_member_says_what_is_missing() -> None:
     for name in "is_last_attempt", "holder":
         with pytest.raises(UsageError, match="raise-level"):
             getattr(job, name)
+
+
+def test_decisions_wait_for_their_level_and_strand_no_job(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def handle(job: Job[Any]) -> None:
+        if job.value:
+            raise GiveUp
+
+    async def scenario(_lab: QueueCluster, jobs: Queue[Any]) -> None:
+        calls = jobs.get(1), jobs.cancel(1), jobs.take_back(1), jobs.put(0, key=1, replace=True)
+        for call in (*calls, collect(jobs.jobs())):
+            with pytest.raises(UsageError, match="raise-level"):
+                await call
+        await asyncio.gather(*(jobs.put(value, backoff=60) for value in (1, 0, 0)))
+        await run_for(1, jobs.consume(handle))
+        (job,) = await collect(jobs.waiting())
+        assert (job.state, job.attempt, job.started_at) == ("delayed", 1, None)
+        assert str(job.error).startswith("UsageError: GiveUp needs format level 6")
+
+    monkeypatch.setattr("unisono.store.server.member.LEVELS", Levels(5, 5))
+    QueueCluster().run(scenario)
