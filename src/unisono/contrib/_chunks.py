@@ -14,14 +14,17 @@ Only markers and chunks have tuples as keys, and only references are strings.
 """
 
 import re
-from collections.abc import Collection, Iterable, Iterator, Mapping
+import time
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from math import inf
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, TypeVar
 from uuid import uuid4
 
 from unisono import blocking
+from unisono.replication.levels import RAISE_ADVICE
 
+T = TypeVar("T")
 Value: TypeAlias = bytes | int
 
 CHUNK_BYTES: Final = 512 * 1024
@@ -30,6 +33,7 @@ BATCH_BYTES: Final = 900_000
 _BATCH_KEYS: Final = 2_000
 """The number of keys to which one transaction can give a TTL."""
 _UPLOAD_LEASE_SECONDS: Final = 10.0
+_LEVEL_CHECK_SECONDS: Final = 60.0
 
 
 class ValueTooLarge(blocking.QuotaExceeded):
@@ -45,6 +49,7 @@ class LargeValues:
     def __init__(self, cluster: blocking.Cluster, name: str) -> None:
         self.cluster = cluster
         self._batch_bytes = BATCH_BYTES
+        self._level_check_at = -inf
         self.entries: blocking.Dict[Any, Any] = cluster.open(name, blocking.Dict)
 
     # -- values under a key ------------------------------------------------------------------------
@@ -74,6 +79,8 @@ class LargeValues:
         """Store a value. Return False if `if_revision` does not match, or `clear` intervened."""
         required = {} if if_revision is None else {key: if_revision}
         if isinstance(value, int) or len(value) <= CHUNK_BYTES:
+            if if_revision == 0:  # a missing key has no chunks to replace
+                return bool(self.entries.set(key, value, ttl=ttl, if_revision=0))
             return self._replace([key], {key: blocking.Put(value, ttl)}, required, {})
         with self._upload(value) as (reference, chunks):
             puts = dict.fromkeys([key, (key,)], blocking.Put(reference, ttl))
@@ -91,19 +98,16 @@ class LargeValues:
 
     def expire(self, key: str, ttl: float) -> bool:
         """Replace the TTL of `key`, and return whether it exists."""
-        while entry := self.entries.entry(key):
-            ttls = dict.fromkeys(list_parts(key, entry.value), ttl)
-            if self.entries.transaction(require={key: entry.revision}, expire=ttls):
-                return True
-        return False
+        return self._amend(key, lambda parts: {"expire": dict.fromkeys(parts, ttl)})
 
     def delete(self, key: str) -> bool:
         """Delete `key`, and return whether it existed."""
-        while entry := self.entries.entry(key):
-            parts = list_parts(key, entry.value)
-            if self.entries.transaction(require={key: entry.revision}, delete=parts):
-                return True
-        return False
+        return self._amend(key, lambda parts: {"delete": parts})
+
+    def overwrite(self, key: str, value: Value, ttl: float) -> bool:
+        """Store a value of at most `CHUNK_BYTES` if `key` exists, and return whether it did."""
+        put = {key: blocking.Put(value, ttl)}
+        return self._amend(key, lambda parts: {"put": put, "delete": parts[1:]})
 
     def delete_many(self, keys: Iterable[str]) -> None:
         """Delete several keys. That is atomic if they fit into one command."""
@@ -112,6 +116,30 @@ class LargeValues:
 
     def _read(self, keys: list[Any]) -> dict[Any, Any]:
         return self.entries.get_many(keys)
+
+    def _amend(self, key: str, plan: Callable[[list[Any]], dict[str, Any]]) -> bool:
+        """Commit the transaction that `plan` returns for the parts of `key`, if that exists."""
+        entries = self.entries
+        revision = self._try_level_6(
+            lambda: entries._amend(key, require={(key,): 0}, **plan([key]))
+        )
+        while revision is None and (entry := entries.entry(key)):
+            changes = plan(list_parts(key, entry.value))
+            revision = entries.transaction(require={key: entry.revision}, **changes)
+        return bool(revision)
+
+    def _try_level_6(self, call: Callable[[], T]) -> T | None:
+        """Return None if the cluster refuses a call, and then leave it alone for a while.
+
+        If the cause was not the format level, the caller's longer way meets the same error.
+        """
+        if (now := time.monotonic()) >= self._level_check_at:
+            try:
+                return call()
+            except blocking.UsageError as error:
+                if RAISE_ADVICE in str(error):
+                    self._level_check_at = now + _LEVEL_CHECK_SECONDS
+        return None
 
     def _replace(
         self,

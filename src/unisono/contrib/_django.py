@@ -19,6 +19,7 @@ import time
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from contextvars import ContextVar
+from functools import partial
 from importlib import import_module
 from math import inf
 from threading import Timer
@@ -37,6 +38,10 @@ _VALUE_SHARE_MAX: Final = 0.75
 """The part of the cache that one value may take. A larger one would evict the entries in use."""
 _LIMITS_SECONDS: Final = 60.0
 """How often a writer sets the limits again, since the cluster may have restarted without them."""
+_FUTILITY_STEP: Final = 0.25
+"""The weight of the latest call in the moving average of those that had no effect."""
+_FUTILITY_MAX: Final = 0.3
+"""Above this average, a read before each conditional write saves more than it costs."""
 _PATTERN_SPECIAL: Final = re.compile(r"[*?[\\]")
 _PATTERN_TOKEN: Final = re.compile(r"\[(\^?)((?:\\.|[^]])*)]?|\\?(.)", re.DOTALL)
 _PATTERN_CLASS_ITEM: Final = re.compile(r"\\(.)|(.)(?:-(.))?", re.DOTALL)
@@ -74,6 +79,10 @@ class Store(LargeValues):
         super().__init__(cluster, name)
         self.locks = LargeValues(lock_cluster or cluster, f"{name}/locks")
         """They are kept apart, because evicting a lock would admit a second holder."""
+        self._current: blocking.Dict[Any, Any] = self.locks.cluster.open(name, blocking.Dict)
+        """The entries, for the reads that take the place of a write and so must not be old."""
+        self._futility = dict.fromkeys(["add", "touch", "delete"], 0.0)
+        """The share of the recent calls of each kind that have had no effect."""
         self._limits = limits
         if limits.bytes_max:  # the members refuse a command that exceeds the whole cache
             self._batch_bytes = min(self._batch_bytes, limits.bytes_max)
@@ -98,14 +107,51 @@ class Store(LargeValues):
             return not self.entries.contains(key)
         if not self._fits(value):
             return False
-        self._prepare_write()
-        if is_added := self.set(key, value, ttl, if_revision=0):
-            self._finish_write({key: value})
-        return is_added
+
+        def write() -> bool:
+            self._prepare_write()
+            if is_added := self.set(key, value, ttl, if_revision=0):
+                self._finish_write({key: value})
+            return is_added
+
+        return self._attempt("add", lambda: not self._current.contains(key), write)
+
+    def replace(self, key: str, value: int | bytes, ttl: float) -> bool:
+        """Like `write`, but only if `key` exists. Return whether it did."""
+        if ttl > 0 and measure(value) <= CHUNK_BYTES and self._fits(value):
+            self._prepare_write()
+            return self.overwrite(key, value, ttl)
+        if exists := self._current.contains(key):
+            self.write({key: value}, ttl)
+        return exists
 
     def touch(self, key: str, ttl: float) -> bool:
         """Change the expiry of `key`, and return whether it existed."""
-        return self.delete(key) if ttl <= 0 else self.expire(key, ttl)
+        write = partial(self.delete, key) if ttl <= 0 else partial(self.expire, key, ttl)
+        return self._attempt("touch", partial(self._current.contains, key), write)
+
+    def delete_entry_or_lock(self, key: str) -> bool:
+        """Delete the entry or else the lock `key`, and return whether there was one."""
+        locks = self.locks
+
+        def may_exist() -> bool:
+            found = self._try_level_6(partial(self._current._either_contains, key, locks.entries))
+            return found is not False
+
+        def write() -> bool:
+            return self.delete(key) or (locks.entries.contains(key) and locks.entries.delete(key))
+
+        return self._attempt("delete", may_exist, write)
+
+    def _attempt(self, kind: str, may_work: Callable[[], bool], write: Callable[[], bool]) -> bool:
+        """Run a conditional write, after a look if the last ones have often had no effect.
+
+        Such a write still costs a log entry, which is as much as four reads.
+        """
+        futility = self._futility[kind]
+        has_worked = (futility <= _FUTILITY_MAX or may_work()) and write()
+        self._futility[kind] = futility + _FUTILITY_STEP * ((not has_worked) - futility)
+        return has_worked
 
     def increment(self, key: str, amount: Any) -> Any:
         """Atomically add `amount` to a value and return the sum. The key keeps its expiry.
@@ -314,12 +360,15 @@ class CacheLock:
         waits = self.blocking if blocking is None else blocking
         seconds = self.blocking_timeout if blocking_timeout is None else blocking_timeout
         deadline = inf if seconds is None else time.monotonic() + seconds
-        ttl = self.timeout or inf
-        while self.locked() or not self._locks().set(self.name, token, ttl=ttl, if_revision=0):
+        ttl, is_held = self.timeout or inf, False
+        while is_held or not (
+            revision := self._locks().set(self.name, token, ttl=ttl, if_revision=0)
+        ):
             if not waits or (left := deadline - time.monotonic()) <= 0:
                 return False
             time.sleep(min(left, self.sleep if sleep is None else sleep))
-        self.local.token = token
+            is_held = self.locked()  # a waiter must not fill the log
+        self.local.token, self.local.grant = token, (token, revision)
         return True
 
     def locked(self) -> bool:
@@ -332,9 +381,11 @@ class CacheLock:
 
     def release(self) -> None:
         """Release the lock. Raises `LockError`, or `LockNotOwnedError` if it has been lost."""
-        token = self._token
+        token, (granted, revision) = self._token, getattr(self.local, "grant", (b"", 0))
         try:
-            self._change(lambda entry: {"delete": [entry.key]})
+            # A token may also have been handed over, or have been used again by another object.
+            if not (token == granted and self._locks().delete(self.name, if_revision=revision)):
+                self._change(lambda entry: {"delete": [entry.key]})
         except LockNotOwnedError:  # after any other error, the caller may try again
             self._forget(token)
             raise

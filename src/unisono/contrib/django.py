@@ -30,8 +30,10 @@ with importing("django"):
     from asgiref.sync import sync_to_async
     from django.conf import settings
     from django.contrib.sessions.backends import cache as cache_sessions
+    from django.contrib.sessions.backends.base import VALID_KEY_CHARS, UpdateError
     from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
     from django.core.exceptions import ImproperlyConfigured
+    from django.utils.crypto import get_random_string
 
 __all__ = [
     "CacheLock",
@@ -199,7 +201,7 @@ class UnisonoCache(BaseCache):
     def delete(self, key: str, version: int | None = None) -> bool:
         """Delete the entry or else the lock `key`, and return whether there was one."""
         name = self.make_and_validate_key(key, version)
-        return self._store.delete(name) or self._store.locks.delete(name)
+        return self._store.delete_entry_or_lock(name)
 
     @_ignorable
     def delete_many(self, keys: Iterable[str], version: int | None = None) -> None:
@@ -268,6 +270,10 @@ class UnisonoCache(BaseCache):
     def _read(self, names: Iterable[str]) -> dict[str, Any]:
         return self._store.get_many(names)
 
+    def _replace(self, key: str, value: Any, timeout: Any) -> bool:
+        name, stored = self.make_and_validate_key(key), encode_value(value)
+        return self._store.replace(name, stored, self._ttl(timeout))
+
     @cached_property
     def _strict(self) -> UnisonoCache:
         """The same cache, for callers that must not see a false miss or an old value."""
@@ -316,6 +322,22 @@ class SessionStore(cache_sessions.SessionStore):
     async def aload(self) -> Any:
         """Run `load` in a thread."""
         return await sync_to_async(self.load)()
+
+    def save(self, must_create: bool = False) -> None:
+        """Store the session in one request. Raises `UpdateError` if it has been deleted."""
+        # A subclass of the cache may store other values than it is given.
+        if must_create or self.session_key is None or type(self._cache) is not UnisonoCache:
+            super().save(must_create)
+        elif not self._cache._replace(self.cache_key, self._get_session(), self.get_expiry_age()):
+            raise UpdateError
+
+    async def asave(self, must_create: bool = False) -> None:
+        """Run `save` in a thread."""
+        await sync_to_async(self.save)(must_create)
+
+    def _get_new_session_key(self) -> Any:
+        """Return a random key without looking for it, since `create` never replaces a session."""
+        return get_random_string(32, VALID_KEY_CHARS)
 
     def _validate_session_key(self, key: Any) -> bool:
         """Ignore an overlong cookie, for which the store would fail every request."""

@@ -131,9 +131,9 @@ class Backend(KeyValueStoreBackend):
         results = self._results
         ttl = (self._failure_expires if state == states.FAILURE else self.expires) or inf
         is_likely_first = state == (states.STARTED if self._tracks_started else states.SUCCESS)
-        if is_likely_first and len(data) <= CHUNK_BYTES:  # a new key has no chunks to replace
-            if results.entries.set(key, data, ttl=ttl, if_revision=0):
-                return
+        is_small = len(data) <= CHUNK_BYTES  # a large one would be uploaded in vain
+        if is_likely_first and is_small and results.set(key, data, ttl, if_revision=0):
+            return
         while True:
             entry = results.entries.entry(key)
             old = entry and results.resolve(key, entry.value)

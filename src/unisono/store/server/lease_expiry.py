@@ -35,7 +35,7 @@ from msgspec.structs import replace
 
 from unisono._base.conditions import Code, Condition
 from unisono._base.errors import CommitUnknown
-from unisono._base.holds import CLOCK_RATE_RATIO_MAX
+from unisono._base.holds import CLOCK_RATE_RATIO_MAX, RENEWALS_PER_LEASE
 from unisono._os.lease_host import ProcessIdentity, lease_host
 from unisono._os.linux.process_table import process_table
 from unisono.replication.driver import LOG, ReplicaDriver
@@ -77,7 +77,9 @@ CLIENT_EXIT_POLLS_SECONDS: Final = (0.01, 0.05, 0.25, 1.0, 4.0)
 """The pauses between such checks of a client. Its socket closes just before it has exited."""
 STALE_COUNTDOWNS_MAX: Final = 1_024
 RENEWAL_SPACING_SECONDS: Final = 0.02
-"""The minimum time between a member's entries with renewals, so that many share one."""
+"""The minimum time between a member's entries with routine renewals, so that many share one."""
+ROUTINE_INTERVALS: Final = 0.9, 1.5
+"""How many of a keeper's intervals may lie between two renewals that count as routine."""
 HEDGE_SECONDS: Final = 0.4
 """How long a renewal waits before the primary is asked, or is asked again."""
 Notices: TypeAlias = list[tuple[str, int]] | None
@@ -438,21 +440,49 @@ class Renewals:
         self._loop = asyncio.get_running_loop()
         self._queue: list[tuple[int, RenewalCallback]] = []
         self._sent_at, self._count = -inf, 0
+        self._timer: asyncio.Handle | None = None
+        self._is_awaited = False
+        """Whether one of the queued renewals is not routine."""
+        self._seen_at: dict[int, float] = {}
         self._waiting: dict[_BatchId, tuple[_RenewalRequest, tuple[RenewalCallback, ...]]] = {}
         self._logged: set[_BatchId] = set()
         """The batches of any member that this one has submitted and not yet executed."""
         driver.on_note = self._on_note
 
-    def renew(self, lease: int, callback: RenewalCallback) -> None:
-        """Renew a lease. This does not wait for earlier ones, or an expiry could overtake it."""
+    def renew(self, lease: LeaseRecord, callback: RenewalCallback) -> None:
+        """Renew a lease. This hardly waits for earlier ones, or an expiry could overtake it."""
         if not self._queue:
-            self._loop.call_at(
-                max(self._loop.time(), self._sent_at + RENEWAL_SPACING_SECONDS), self._flush
-            )
-        self._queue.append((lease, callback))
+            due = max(self._loop.time(), self._sent_at + RENEWAL_SPACING_SECONDS)
+            self._timer = self._loop.call_at(due, self._flush)
+        self._queue.append((lease.id, callback))
+        if not (self._is_routine(lease) or self._is_awaited):
+            self._is_awaited = True
+            self._loop.call_soon(self._hurry)
+
+    def _is_routine(self, lease: LeaseRecord) -> bool:
+        """Note a renewal, and return True if it keeps to the schedule of a client's keeper.
+
+        Any other has a caller who is waiting for it, or is overdue.
+        """
+        if len(self._seen_at) > 2 * len(self._table.live) + STALE_COUNTDOWNS_MAX:
+            self._seen_at = {x: at for x, at in self._seen_at.items() if x in self._table.live}
+        last, self._seen_at[lease.id] = (
+            self._seen_at.get(lease.id, -inf),
+            (now := self._loop.time()),
+        )
+        low, high = ROUTINE_INTERVALS
+        return low <= (now - last) * RENEWALS_PER_LEASE / lease.seconds <= high
+
+    def _hurry(self) -> None:
+        """Skip the spacing for callers, one entry at a time, so that they cannot starve writes."""
+        if self._is_awaited and self._timer and not self._waiting:
+            self._is_awaited = False
+            if len(dict(self._queue)) == len(self._queue):  # one who waits sends no second renewal
+                self._timer.cancel()
+                self._flush()
 
     def _flush(self) -> None:
-        core = self._driver.core
+        core, self._timer, self._is_awaited = self._driver.core, None, False
         queue, self._queue, self._sent_at = self._queue, [], self._loop.time()
         for start in range(0, len(queue), LEASES_PER_ENTRY_MAX):
             leases, callbacks = zip(*queue[start : start + LEASES_PER_ENTRY_MAX], strict=True)
@@ -500,6 +530,7 @@ class Renewals:
             request, callbacks = self._waiting.pop(answer.id)
             for lease, callback in zip(request.leases, callbacks, strict=True):
                 callback(answer.notices.get(lease), unknown)
+            self._hurry()
 
     def _on_note(self, data: bytes) -> None:
         core = self._driver.core

@@ -135,28 +135,33 @@ class DictState(ObjectState):
     @query(DictCalls.get_many)
     def get_many(self, keys: list[StoredKey]) -> list[bytes | None]:
         """Return the values of as many of the first keys as fit into a page."""
-        if type(keys) is not list:
-            raise UsageError(f"expected a list of keys, got {type(keys).__name__}")
-        check_key_count(len(keys))
-        items, values, size = self._items, list[bytes | None](), 0
+        return [*self._read_values(keys)]
+
+    def _read_values(self, keys: list[StoredKey]) -> Iterator[bytes | None]:
+        check_key_count(len(_check_list(keys)))
+        items, size = self._items, 0
         for key in keys:
             check_stored_key(key)
-            values.append(value := items.read(key, _VALUE_START))
+            yield (value := items.read(key, _VALUE_START))
             if (size := size + len(value or b"")) > KEY_PAGE_BYTES:
                 break
-        return values
 
     @query(DictCalls.get_aging)
     def get_aging(self, keys: list[StoredKey]) -> list[tuple[bytes | None, bool]]:
         """Return each value of `get_many`, and whether its key is of an earlier generation."""
-        pairs, read_cells = zip(self.get_many(keys), keys, strict=False), self._items.read_cells
+        pairs, read_cells = (
+            zip(self._read_values(keys), _check_list(keys), strict=False),
+            self._items.read_cells,
+        )
         return [as_row((x, read_cells(key)[_CREATED] < self._generation)) for x, key in pairs]
 
     @clock_query(DictCalls.entry)
     def entry(self, clock_ms: float, key: StoredKey) -> KeyRow | None:
         """Return a key's row as `scan` does, or None if it is missing."""
         check_stored_key(key)
-        return self._read_row(key, clock_ms)
+        if (stored := self._items.read(key)) is None:
+            return None
+        return _make_row(key, stored, self._items.read_cells(key), clock_ms)
 
     @query(DictCalls.contains)
     def contains(self, key: StoredKey) -> bool:
@@ -179,7 +184,8 @@ class DictState(ObjectState):
         """Return a page of rows, the start of the next page or None, and the revision."""
         check_stored_key(start)
         keys, following = self._items.read_page(check_prefix(prefix), start)
-        rows = [row for key in keys if (row := self._read_row(key, clock_ms))]
+        found = zip(keys, self._items.list_cells(keys[0]) if keys else (), strict=False)
+        rows = [_make_row(key, stored, cells, clock_ms) for key, (stored, cells) in found]
         return as_row((rows, following, self.history.revision))
 
     @query(DictCalls.scan_keys)
@@ -187,17 +193,6 @@ class DictState(ObjectState):
         """Return the keys of a page of `scan`, and the start of the next page or None."""
         check_stored_key(start)
         return as_row(self._items.read_page(check_prefix(prefix), start))
-
-    def _read_row(self, key: StoredKey, clock_ms: float) -> KeyRow | None:
-        """Return a key with its record, and with the seconds that remain of its TTL or None."""
-        if (stored := self._items.read(key)) is None:
-            return None
-        cells = self._items.read_cells(key)
-        created = cells[_CREATED] & ~_PINNED
-        header = HEADER.pack(*_REVISION.unpack_from(stored), created, _find_lease(cells))
-        timer = Timer.from_cells(cells)
-        seconds = timer.remaining_ms(clock_ms) / 1000 if timer else None
-        return as_row((key, header + stored[_VALUE_START:], seconds))
 
     # -- commands that write -----------------------------------------------------------------------
 
@@ -275,10 +270,24 @@ class DictState(ObjectState):
             for key, each in expiries.items()
             if key in puts or (key in self._items and key not in deletes)
         }
-        return self._commit(puts, remaining, [*filter(self._items.__contains__, deletes)])
+        return self._commit(puts, remaining, self._items.select(deletes))
+
+    @command(DictCalls.amend)
+    def amend(
+        self,
+        key: StoredKey,
+        required: dict[StoredKey, int],
+        puts: dict[StoredKey, bytes],
+        expiries: dict[StoredKey, Expiry],
+        deletes: dict[StoredKey, None],
+    ) -> int | None:
+        """Run a `transaction` if `key` exists, whatever its revision. Otherwise, return 0."""
+        check_stored_key(key)
+        return self.transaction(required, puts, expiries, deletes) if key in self._items else 0
 
     def _find_conflict(self, required: dict[StoredKey, int]) -> StoredKey | None:
-        return next((key for key, each in required.items() if self._revision_of(key) != each), None)
+        found = {key: self._revision_of(key) for key in self._items.select(required)}
+        return next((key for key, each in required.items() if found.get(key, 0) != each), None)
 
     def describe_conflict(self, required: dict[StoredKey, int]) -> str:
         """Return why `transaction` has returned None."""
@@ -399,9 +408,18 @@ class DictState(ObjectState):
         return True
 
     def _promote(self, keys: Iterable[StoredKey], revision: int) -> None:
-        for key in filterfalse(self._lease_of, keys) if self._leased.size_bytes else keys:
+        self._age(sum([self._use(key, revision) for key in keys]), revision)
+
+    def _use(self, key: StoredKey, revision: int | None) -> int:
+        """Record a key's use, unless that created it, and return what it adds to the generation."""
+        if self._leased.size_bytes and self._lease_of(key):
+            return 0
+        if revision is not None:
             self._items.write_cells(key, array("Q", (revision,)), _CREATED)
-            self._generation_bytes += self._items.measure_stored(key)
+        return self._items.measure_stored(key)
+
+    def _age(self, used_bytes: int, revision: int) -> None:
+        self._generation_bytes += used_bytes
         if _GENERATIONS * self._generation_bytes >= (self._bytes_max or 0):
             self._generation = revision if self._bytes_max else 0
             self._generation_bytes = 0
@@ -461,18 +479,32 @@ class DictState(ObjectState):
         if deletes:
             self._discard(deletes)
             changed = {key: None for key in changed if key in puts or key in self._items}
-        for key in changed:
-            if key in puts and not self._items.overwrite(key, _REVISION.pack(revision) + puts[key]):
-                self._create(key, puts[key], revision)
-            if key in expiries:
-                self._change_expiry(key, *expiries[key])
+        if changed:
+            self._write(changed, puts, expiries, revision)
         if leased or self._leased.size_bytes:
             self._leased_bytes += self._measure_leased(changed) - leased
-        if self._evicts and changed:
-            self._promote(changed, revision)
         if has_events:
             history.record((removal, deletes, [*puts], [*puts.values()]), context.token_base)
         return revision
+
+    def _write(
+        self,
+        keys: Iterable[StoredKey],
+        puts: Mapping[StoredKey, bytes],
+        expiries: Mapping[StoredKey, Expiry],
+        revision: int,
+    ) -> None:
+        """Finish each key before the next, so that the table has to search for it only once."""
+        items, head, used = self._items, _REVISION.pack(revision), 0
+        for key in keys:
+            if is_new := key in puts and not items.overwrite(key, head + puts[key]):
+                self._create(key, puts[key], revision)
+            if key in expiries:
+                self._change_expiry(key, *expiries[key])
+            if self._evicts:
+                used += self._use(key, None if is_new else revision)
+        if self._evicts:
+            self._age(used, revision)
 
     def _validate_expiries(self, expiries: Mapping[StoredKey, Expiry]) -> None:
         counts: dict[int, int] = {}
@@ -720,6 +752,14 @@ class DictState(ObjectState):
                 self.history.skip_lost_revisions(token_base)
 
 
+def _make_row(key: StoredKey, stored: bytes, cells: Sequence[int], clock_ms: float) -> KeyRow:
+    """Return a key with its record, and with the seconds that remain of its TTL or None."""
+    (revision,), timer = _REVISION.unpack_from(stored), Timer.from_cells(cells)
+    header = HEADER.pack(revision, cells[_CREATED] & ~_PINNED, _find_lease(cells))
+    seconds = timer.remaining_ms(clock_ms) / 1000 if timer else None
+    return as_row((key, header + stored[_VALUE_START:], seconds))
+
+
 def _find_lease(cells: Sequence[int]) -> int:
     return cells[_LEASE] if cells[SERIAL] == UNSET and cells[_LEASE] != UNSET else 0
 
@@ -732,6 +772,12 @@ def _index_key(lease: int, key: StoredKey) -> bytes:
 def _show_key(key: StoredKey) -> object:
     """Return a key for an error. A long one remains encoded, since every member would decode it."""
     return decode_key_for_display(key) if len(key) <= SMALL_BYTES else key
+
+
+def _check_list(keys: list[StoredKey]) -> list[StoredKey]:
+    if type(keys) is not list:
+        raise UsageError(f"expected a list of keys, got {type(keys).__name__}")
+    return keys
 
 
 def _check_dict(argument: dict[StoredKey, V]) -> dict[StoredKey, V]:

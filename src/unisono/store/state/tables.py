@@ -22,7 +22,7 @@ import sys
 from abc import abstractmethod
 from array import array
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from heapq import heappop, heappush
 from itertools import chain, islice, takewhile
 from operator import add, attrgetter, methodcaller
@@ -143,16 +143,16 @@ class Table(Collection, Mapping[K, bytes]):
 
     def _find_runs(self, keys: Sequence[K]) -> Iterator[tuple[int, int, int]]:
         """Yield the page and the range of indexes of each run of adjacent keys. Raises KeyError."""
-        done = 0
-        while done < len(keys):
-            _, number, start, entry = self._locate(keys[done])
-            if entry is None:
+        heads, done, count = [*map(self.pack, keys)], 0, len(keys)
+        while done < count:
+            number = bisect_right(self._bounds, heads[done]) - 1
+            entries = self._pages[number].entries
+            start = end = bisect_left(entries, heads[done])
+            while done < count and end < len(entries) and entries[end].startswith(heads[done]):
+                end, done = end + 1, done + 1
+            if end == start:
                 raise KeyError(keys[done])
-            entries = self._pages[number].entries[start : start + len(keys) - done]
-            heads = map(self.pack, keys[done : done + len(entries)])
-            length = sum(takewhile(bool, map(bytes.startswith, entries, heads)))
-            done += length
-            yield number, start, start + length
+            yield number, start, end
 
     def __len__(self) -> int:
         return self._count
@@ -191,7 +191,7 @@ class Table(Collection, Mapping[K, bytes]):
         if old is None:
             return False
         entry = head + value
-        self._journal.undo.append((Table._restore, self, None, old))
+        self._journal.undo.append((Table._restore, self, None, [old]))
         self._open_page(number).entries[index] = entry
         self._last_place = head, number, index, entry
         if len(entry) != len(old):
@@ -219,22 +219,22 @@ class Table(Collection, Mapping[K, bytes]):
     def delete_many(self, keys: Sequence[K]) -> Cells:
         """Remove keys that exist, and return their columns. Adjacent keys go in one step."""
         cells = array("Q")
-        for run in self._find_runs(keys):
-            cells += self._remove(*run)
+        for number, start, end in self._find_runs(keys):
+            cells += self._remove(number, start, end)
         return cells
 
     def _remove(self, number: int, start: int, end: int) -> Cells:
-        page, span = self._open_page(number), slice(start * self.width, end * self.width)
-        entries, cells = page.entries[start:end], page.cells[span]
-        self._journal.undo.append((Table._restore, self, cells, *entries))
-        del page.entries[start:end], page.cells[span]
-        self._count -= len(entries)
+        page, low, high = self._open_page(number), start * self.width, end * self.width
+        entries, cells = page.entries[start:end], page.cells[low:high]
+        self._journal.undo.append((Table._restore, self, cells, entries))
+        del page.entries[start:end], page.cells[low:high]
+        self._count -= end - start
         self._last_key = _NO_KEY
         self._note_cells(number, cells)
-        self._resize(number, -sum(map(len, entries)))
+        self._resize(number, -len(entries[0]) if end - start == 1 else -sum(map(len, entries)))
         return cells
 
-    def _restore(self, cells: "Cells | None", *entries: bytes) -> None:
+    def _restore(self, cells: "Cells | None", entries: list[bytes]) -> None:
         """Bring back entries that have been removed with their cells, or else overwritten."""
         for index, entry in enumerate(entries):
             key, start = self.unpack(entry), index * self.width
@@ -307,12 +307,12 @@ class Table(Collection, Mapping[K, bytes]):
         if entry is None:
             raise KeyError(key)
         stored, start = self._open_page(number).cells, index * self.width + column
-        old = stored[start : start + len(cells)]
+        old = stored[start : (end := start + len(cells))]
         self._journal.undo.append((Table.write_cells, self, key, old, column))
-        stored[start : start + len(cells)] = cells
-        if old[0] != cells[0]:
-            bound = self._bounds[number]
-            if min(old[0], cells[0]) <= self._rankings[column].minima.get(bound, UNSET):
+        stored[start:end] = cells
+        bound, ranking = self._bounds[number], self._rankings[column]
+        if bound not in ranking.stale and old[0] != cells[0]:
+            if min(old[0], cells[0]) <= ranking.minima.get(bound, UNSET):
                 self._mark_stale(column, bound)
 
     def replace_cells(self, keys: Sequence[K], cells: Cells) -> None:
@@ -329,9 +329,10 @@ class Table(Collection, Mapping[K, bytes]):
         """Keep the rankings right after a page has gained or lost entries with these cells."""
         bound, width = self._bounds[number], self.width
         for column, ranking in self._rankings.items():
-            lowest = cells[column] if len(cells) == width else min(cells[column::width])
-            if lowest != UNSET and lowest <= ranking.minima.get(bound, UNSET):
-                self._mark_stale(column, bound)
+            if bound not in ranking.stale:
+                lowest = cells[column] if len(cells) == width else min(cells[column::width])
+                if lowest != UNSET and lowest <= ranking.minima.get(bound, UNSET):
+                    self._mark_stale(column, bound)
 
     def _mark_stale(self, column: int, *bounds: bytes) -> None:
         stale = self._rankings[column].stale
@@ -487,6 +488,21 @@ class KeyTable(Table[StoredKey]):
             size += len(entry)
         return keys, None
 
+    def select(self, keys: Iterable[StoredKey]) -> list[StoredKey]:
+        """Return those of `keys` that exist. Most tables have only strings, which come first."""
+        last = self._pages[-1].entries
+        if last and last[-1] < _AFTER_STRINGS:
+            keys = [key for key in keys if type(key) is str]
+        return [key for key in keys if self._locate(key)[3]]
+
+    def list_cells(self, first: StoredKey) -> Iterator[tuple[bytes, Cells]]:
+        """Iterate over the values and columns from a key on. The table must not change."""
+        (_, number, start, _), width = self._locate(first), self.width
+        for page in map(self._pages.__getitem__, range(number, len(self._pages))):
+            for index, entry in enumerate(page.entries[start:], start):
+                yield entry[entry.index(0) + 1 :], page.cells[index * width : (index + 1) * width]
+            start = 0
+
     def count_prefix(self, prefix: str) -> int:
         """Return the number of strings that start with `prefix`, without visiting them."""
         (head, first, start, _), pages = self._locate(prefix), self._pages
@@ -546,7 +562,7 @@ class NumberTable(Table[int]):
         for number, start, end in self._find_runs(keys):
             page = self._open_page(number)
             old, new = page.entries[start:end], [*islice(entries, end - start)]
-            self._journal.undo.append((Table._restore, self, None, *old))
+            self._journal.undo.append((Table._restore, self, None, old))
             page.entries[start:end], self._last_key = new, _NO_KEY
             self._resize(number, sum(map(len, new)) - sum(map(len, old)))
 

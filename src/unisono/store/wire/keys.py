@@ -28,6 +28,7 @@ from unisono.store.wire.plain_values import (
     check_size,
     decode,
     encode_plain,
+    encode_value,
     to_exact_str,
 )
 
@@ -44,6 +45,8 @@ def encode_key(key: Any) -> StoredKey:
     if isinstance(key, str):
         return key if type(key) is str else to_exact_str(key)
     if type(key) is tuple:
+        if _CANONICAL_TYPES.issuperset(map(type, key)):
+            return encode_value(key)
         try:
             check_size(key, KEY_DEPTH_MAX)
         except UsageError:

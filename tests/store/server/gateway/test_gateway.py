@@ -10,11 +10,13 @@ from msgspec.structs import replace
 from tests.store.support.raw_client import HELLO, RawClient, until
 from tests.store.support.simulated_members import Members
 from unisono import CommitUnknown, CsError, PermissionDenied, Unavailable
+from unisono._base.holds import RENEWALS_PER_LEASE
 from unisono._base.levels import Levels
 from unisono._daemon.time_shares import Stopwatch
 from unisono.replication.protocol.client import CommitCallback
 from unisono.store import limits
 from unisono.store.server import member
+from unisono.store.server.lease_expiry import RENEWAL_SPACING_SECONDS
 from unisono.store.wire import messages
 from unisono.testing import Cluster
 
@@ -170,6 +172,29 @@ async def test_renewals_bypass_throttled_data_and_share_entries(members: Members
     assert await asyncio.gather(*renewals) == [[]] * 50
     assert gateway.member.driver.position.index <= before + 2
     assert not reader.answers
+
+
+@on_members(1)
+async def test_only_routine_renewals_wait_for_others(members: Members) -> None:
+    loop, member = asyncio.get_running_loop(), members.gateways[1].member
+    clients = [await RawClient.connect() for _ in range(40)]
+    interval = member.catalog.leases.live[clients[0].lease].seconds / RENEWALS_PER_LEASE
+
+    async def renew_in_turn() -> int:
+        before, start, answers = member.driver.position.index, loop.time(), []
+        for each in clients:
+            answers.append(each.ask(messages.Renew, each.lease, each.secret))
+            await asyncio.sleep(RENEWAL_SPACING_SECONDS / 4)
+        assert await asyncio.gather(*answers) == [[]] * 40
+        await asyncio.sleep(start + interval - loop.time())
+        return member.driver.position.index - before
+
+    await renew_in_turn()
+    assert await renew_in_turn() <= 12
+    start = loop.time()  # simulated
+    for _ in range(20):
+        await clients[0].ask(messages.Renew, clients[0].lease, clients[0].secret)
+    assert loop.time() - start < 10 * RENEWAL_SPACING_SECONDS
 
 
 @on_members(3)

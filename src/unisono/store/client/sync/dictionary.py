@@ -160,13 +160,21 @@ class Dict(Generic[K, V]):
         """
         wanted = [(key, self._keys.encode_key(key)) for key in _check_collection("keys", keys)]
         stored = [*{each: None for _, each in wanted}]  # a repeated key is fetched once
-        values: list[bytes | None] = []
-        while len(values) < len(stored):
-            page = _take_page(stored, len(values))
-            values += self._session.read(DictCalls.get_many, self._name, (page,))
+        values = self._read_pages(DictCalls.get_many, stored)
         fetched, decode = dict(zip(stored, values, strict=True)), self._decoder.value
         found = {key: (each, data) for key, each in wanted if (data := fetched[each]) is not None}
         return {key: decode(*pair) for key, pair in found.items()}
+
+    def _read_pages(
+        self, query: QueryType[tuple[list[StoredKey]], list[R]], keys: list[StoredKey]
+    ) -> list[R]:
+        """Ask for about twice what the last page held. Resending all keys would be quadratic."""
+        rows, count = list[R](), KEYS_PER_COMMAND_MAX
+        while len(rows) < len(keys):
+            wanted = _take_page(keys[len(rows) : len(rows) + count])
+            rows += (page := self._session.read(query, self._name, (wanted,)))
+            count = min(2 * len(page), KEYS_PER_COMMAND_MAX)
+        return rows
 
     def count(self, prefix: str = "") -> int:
         """Return the number of keys that start with `prefix`."""
@@ -501,16 +509,24 @@ class Dict(Generic[K, V]):
 
     def _get_aging(self, keys: list[K]) -> tuple[dict[K, V], list[K]]:
         """Return the result of `get_many`, and the keys that need `_use` to avoid eviction."""
-        stored, found, aging, count = [*map(self._keys.encode_key, keys)], {}, [], 0
-        while count < len(stored):
-            page = (_take_page(stored, count),)
-            for data, is_aging in self._session.read(DictCalls.get_aging, self._name, page):
-                if data:
-                    found[keys[count]] = self._decoder.value(stored[count], data)
-                    if is_aging:
-                        aging.append(keys[count])
-                count += 1
+        stored, found, aging = [*map(self._keys.encode_key, keys)], {}, []
+        rows = self._read_pages(DictCalls.get_aging, stored)
+        for key, each, (data, is_aging) in zip(keys, stored, rows, strict=True):
+            if data:
+                found[key] = self._decoder.value(each, data)
+                if is_aging:
+                    aging.append(key)
         return found, aging
+
+    def _either_contains(self, key: K, other: Dict[K, V]) -> bool:
+        """Return True if this dictionary or `other` has `key`."""
+        arguments = self._keys.encode_key(key), other._destination.name
+        return self._session.read(DictCalls.either_contains, self._name, arguments)
+
+    def _amend(self, key: K, **changes: Any) -> int | None:
+        """Run a `transaction` without ephemeral keys if `key` exists. Otherwise, return 0."""
+        arguments = self._keys.encode_key(key), *self._encode_changes(**changes)
+        return self._session.write(self._destination, DictCalls.amend, arguments)
 
     def _use(self, keys: Iterable[K]) -> None:
         """Make `keys` the last to be evicted."""
@@ -589,8 +605,8 @@ def has_ephemeral_keys(changes: KeyChanges) -> bool:
     return [None, SESSION_LEASE] in changes[2].values()
 
 
-def _take_page(keys: list[StoredKey], start: int) -> list[StoredKey]:
-    page, size = keys[start : start + KEYS_PER_COMMAND_MAX], 0
+def _take_page(page: list[StoredKey]) -> list[StoredKey]:
+    size = 0
     for count, key in enumerate(page[:-1], 1):
         if (size := size + measure_key(key)) > KEY_PAGE_BYTES:
             return page[:count]

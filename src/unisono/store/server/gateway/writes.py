@@ -250,7 +250,7 @@ class Writes:
     def _authorize(self, request: messages.Renew, unknown: CommitUnknown | None) -> None:
         row = self._table.find(request.lease)
         if unknown is None and row is not None and self._may_renew(row, request.secret):
-            self._member.renewals.renew(row.id, partial(self._on_renewed, request))
+            self._member.renewals.renew(row, partial(self._on_renewed, request))
         else:
             self._on_renewed(request, [], unknown)
 

@@ -52,6 +52,15 @@ def _find_history(query: Query) -> WatchHistory:
     return history
 
 
+@answers(DictCalls.either_contains)
+def _either_contains(query: Query, key: StoredKey, other: bytes) -> bool:
+    """Look for a key in two dicts. The gateway has authorized only the first."""
+    if type(other) is not bytes:
+        raise UsageError(f"expected the name of a Dict, got {type(other).__name__}")
+    query.require(Need.READ, "call Dict.contains", other)
+    return any(query.catalog.read_builtin(query.kind, x).contains(key) for x in (query.name, other))
+
+
 @answers(DictCalls.changes)
 def _changes(
     query: Query, prefix: str, after: int, skip: int, wait_ms: int | None
