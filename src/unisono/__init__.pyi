@@ -47,6 +47,7 @@ from .store.client.aio.lease import Lease as Lease
 from .store.client.aio.locks import Acquisition as Acquisition
 from .store.client.aio.locks import Barrier as Barrier
 from .store.client.aio.locks import Lock as Lock
+from .store.client.aio.transaction import Transaction as Transaction
 from .store.client.decisions import GiveUp as GiveUp
 from .store.client.decisions import Retry as Retry
 from .store.client.entries import Enqueued as Enqueued

@@ -44,6 +44,7 @@ from unisono.store.client.sync.dictionary import Dict, DictMirror, KeyWatch, Sca
 from unisono.store.client.sync.job_queue import Queue
 from unisono.store.client.sync.lease import Lease
 from unisono.store.client.sync.locks import Acquisition, Barrier, Lock
+from unisono.store.client.sync.transaction import Transaction
 from unisono.store.wire.calls import JobHolder
 
 _ON_FIRST_USE = {
@@ -108,6 +109,7 @@ __all__ = [
     "Scan",
     "Set",
     "StorageError",
+    "Transaction",
     "Unavailable",
     "UnisonoError",
     "UsageError",

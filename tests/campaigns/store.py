@@ -16,6 +16,7 @@ from tests.simulation.replication.pair import run_pair_seed
 from tests.simulation.replication.plan import MEMBERS_MAX
 from tests.simulation.replication.read_leases import run_leased_pair_seed, run_leased_seed
 from tests.simulation.replication.run import run_plan, shrink
+from tests.store.bank import simulated as simulated_bank
 from tests.store.conftest import shrink_chunks
 from tests.store.integration import (
     test_full_disks,
@@ -29,7 +30,7 @@ from tests.store.integration import (
     test_survival,
 )
 from tests.store.recipes import simulated
-from tests.store.state import test_batching, test_dictionary, test_fuzzing
+from tests.store.state import test_batching, test_dictionary, test_fuzzing, test_transactions
 from tests.store.support.workload import disable_direct_channel
 from tests.testing import test_kv_store
 from tests.testing.simulator.full_stack import run_on_full_stack
@@ -38,6 +39,8 @@ from unisono.testing.simulator.checkers import Violation
 
 intruders = run_intruder_seed
 recipes = simulated.check
+bank = simulated_bank.check
+transactions = test_transactions.compare
 kv_example = test_kv_store.test_replicas_converge_on_all_committed_writes_after_faults
 keys = test_dictionary.compare
 key_expiry = test_key_faults.check_expiry_under_faults

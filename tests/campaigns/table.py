@@ -19,6 +19,7 @@ SPLITS: Final = ("entitled", "removals", "reloads", "device votes", "accused", "
 RARE_PATHS: Final = ("received_snapshots", "refusals", "new_clusters", "unsurvivable")
 LEASED_READS: Final = ("requests_under_lease", "eager_reads")
 PROMISES: Final = ("logouts", "refusals", "numbers", "jobs", "ticks")
+BANKING: Final = ("transfers", "statements", "audits", "revisions")
 ENCOUNTERS: Final = ("crossings", "ACCESS", "survived")
 LAB: Final = ("root", *LAB_TOOLS)
 
@@ -85,6 +86,8 @@ CAMPAIGNS: Final = (
     Campaign("remote", "store", 1.75, store.remote, ("calls",), 5),
     Campaign("remote-locks", "store", 0.5, store.remote_locks),
     Campaign("recipes", "store", 1, store.recipes, PROMISES, 1, rate=3),
+    Campaign("bank", "store", 1, store.bank, BANKING, 1, rate=3),
+    Campaign("transactions", "store", 0.25, store.transactions, ("committed", "JobGone")),
     Campaign("remote-fuzz", "store", 0.5, store.remote_fuzz),
     Campaign(
         "redis",

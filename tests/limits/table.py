@@ -559,6 +559,14 @@ async def take(scene: Scene, size: int) -> None:
     assert len(await scene.jobs.take(size)) == size
 
 
+async def transact(scene: Scene, jobs: int = 0, objects: int = 0) -> None:
+    async with scene.client.transaction() as tx:
+        for number in range(jobs):
+            tx.put(scene.jobs, number)
+        for number in range(objects):
+            tx.set(await scene.client.open(f"{objects}/{number}", unisono.Dict), "key", 1)
+
+
 async def store_error(scene: Scene, size: int) -> int:
     await scene.jobs.put(1)
     await scene.jobs.release((await scene.jobs.take())[0], error=text(size))
@@ -701,6 +709,15 @@ OBJECTS: dict[str, Row | tuple[Row, ...]] = {
         ),
         figures=(limits.KEYS_PER_STEP_MAX,),
         mark="long",
+    ),
+    "Objects and jobs of one transaction": (
+        Size(
+            limits.OBJECTS_PER_TRANSACTION_MAX,
+            int,
+            lambda scene, size: transact(scene, objects=size),
+            "too many objects",
+        ),
+        Size(limits.JOBS_PER_STEP_MAX, int, transact, "too many jobs"),
     ),
     "Keys that delete_prefix removes atomically": Ceiling(
         limits.KEYS_PER_STEP_MAX, delete_prefix, mark="long"

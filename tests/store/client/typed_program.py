@@ -38,6 +38,23 @@ async def use_asyncio(cluster: unisono.Cluster) -> None:
         assert_type(member, int)
 
 
+async def use_transactions(
+    cluster: unisono.Cluster, sessions: Dict[str, Session], jobs: Queue[Session]
+) -> None:
+    async def log_in(tx: unisono.Transaction, user: str) -> int:
+        assert_type(await tx.get(sessions, "a"), Session | None)
+        assert_type(await tx.get(sessions, "a", 0), Session | int)
+        tx.set(sessions, "a", Session(user), ttl=5)
+        tx.set(sessions, "a", user)  # type: ignore[misc]  # not a Session
+        tx.delete(sessions, 1)  # type: ignore[misc]  # not a str
+        tx.put(jobs, user)  # type: ignore[misc]  # not a Session
+        tx.put(sessions, user)  # type: ignore[arg-type]  # not a Queue
+        return 1
+
+    assert_type(await cluster.transact(log_in, "ann"), int)
+    await cluster.transact(log_in, 1)  # type: ignore[arg-type]  # not a str
+
+
 def use_blocking(cluster: blocking.Cluster) -> None:
     sessions = cluster.open("sessions", blocking.Dict[str, Session])
     assert_type(sessions, blocking.Dict[str, Session])
@@ -53,6 +70,10 @@ def use_blocking(cluster: blocking.Cluster) -> None:
 
     with cluster.open("jobs", blocking.Queue[Session]).reserve() as job:
         assert_type(job.value, Session)
+        with cluster.transaction() as tx:
+            assert_type(tx.get(sessions, "a", job.value), Session)
+            tx.acknowledge(job)
+    assert_type(cluster.transact(lambda tx: tx.get(sessions, "a")), Session | None)
     assert_type(cluster.open("seen", blocking.Set[int]).add(1), bool)
     assert_type(cluster.open("visits", blocking.Counter).add(), int)
 

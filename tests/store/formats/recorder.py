@@ -182,6 +182,19 @@ async def _use_job_keys(jobs: Queue) -> None:
     await jobs.discard((await jobs.put(4, key="b")).id)
 
 
+async def _use_transactions(client: unisono.Cluster) -> None:
+    """Commit one, and have it refused the second time."""
+    keys, jobs = await client.open("ledger", Dict), await client.open("follow-ups", Queue)
+    await jobs.put(1)
+    (job,) = await jobs.take()
+    for _ in range(2):
+        with suppress(unisono.JobGone):
+            async with client.transaction() as tx:
+                tx.set(keys, "a", await tx.get(keys, "a", 0) + 1, ttl=100)
+                tx.put(jobs, 2, key="b", delay=100)
+                tx.acknowledge(job)
+
+
 async def _use_cluster(members: Members) -> None:
     members.start()
     await members.wait_until_synced()
@@ -198,6 +211,7 @@ async def _use_cluster(members: Members) -> None:
         await counter.get()
         await _use_keys(await client.open("keys", Dict))
         await _use_job_keys(await client.open("keyed jobs", Queue))
+        await _use_transactions(client)
         members.start(3)
         await asyncio.sleep(3)
     async with unisono.connect(f"tls://{members.addresses[0]}?reads=leased") as client:

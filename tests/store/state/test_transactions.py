@@ -13,6 +13,7 @@ from unisono.store import limits
 from unisono.store.state import transactions
 from unisono.store.state.catalog import Catalog
 from unisono.store.state.commands import ObjectState
+from unisono.store.state.dictionary import DictState
 from unisono.store.state.operations import SetQuota
 from unisono.store.wire.keys import SESSION_LEASE
 from unisono.store.wire.payloads import decode_error
@@ -203,6 +204,7 @@ def check_rules() -> None:
         (transactions, "_rehearse", "in runs:", "in runs[:1]:"),
         (ObjectState, "rehearse", "self._journal.roll_back()", "pass"),
         (ObjectState, "rehearse", "fields.update(values)", "pass"),
+        (DictState, "_commit", "context.is_rehearsal", "False"),
         (Catalog, "_open_for_rehearsal", "<= 0", "<= -2**60"),
     ],
     ids=lambda change: change[2],

@@ -80,10 +80,15 @@ def split_steps(steps: list[Step]) -> Parts:
             raise WireError("an acknowledgement follows a new job")
         part.runs.append((step[2], len(arguments), arguments))
     check_key_count(keys, expiries)
+    check_counts(len(parts), jobs)
+    return parts
+
+
+def check_counts(objects: int, jobs: int) -> None:
+    """Raise UsageError if a transaction concerns too many objects or jobs."""
     for unit, count, limit in (
-        ("objects", len(parts), OBJECTS_PER_TRANSACTION_MAX),
+        ("objects", objects, OBJECTS_PER_TRANSACTION_MAX),
         ("jobs", jobs, JOBS_PER_STEP_MAX),
     ):
         if count > limit:
             raise UsageError(f"too many {unit} in one transaction: {count} (maximum {limit})")
-    return parts

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from datetime import timedelta
-from typing import TYPE_CHECKING, Self, TypeVar
+from typing import TYPE_CHECKING, Self, TypeVar, TypeVarTuple
 
 from unisono._base.durations import to_seconds
 from unisono._base.errors import UsageError
@@ -13,6 +14,7 @@ from unisono.store.client.aio.admin import Admin
 from unisono.store.client.aio.handles import create_handle
 from unisono.store.client.aio.lease import Lease, grant_lease
 from unisono.store.client.aio.locks import Barrier, Lock, fenced
+from unisono.store.client.aio.transaction import Transaction, transact
 from unisono.store.wire.calls import ObjectCalls
 
 if TYPE_CHECKING:
@@ -23,6 +25,7 @@ if TYPE_CHECKING:
     from unisono.store.client.stopping import StopFlag
 
 T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
 
 
 class Cluster:
@@ -135,6 +138,36 @@ class Cluster:
             UsageError: If an argument is invalid.
         """
         return await self._session.command(ObjectCalls.delete, name, (), alone=True)
+
+    def transaction(self) -> Transaction:
+        """Create a transaction across any `Dict` and `Queue`, to be used with `async with`."""
+        return Transaction(self._session)
+
+    async def transact(
+        self, function: Callable[[Transaction, *Ts], Awaitable[T]], *arguments: *Ts
+    ) -> T:
+        """Run `function` in a transaction, and again in a new one whenever that has a conflict.
+
+        Args:
+            function: Is passed the `Transaction`. It should have no other effects.
+            *arguments: Are passed to it after that.
+
+        Returns:
+            What `function` returned in the transaction that has committed.
+
+        Raises:
+            Conflict: If the conflicts outlast the timeout, or if running `function` again has not
+                changed the revisions that it requires.
+
+        Example:
+            >>> stock = await cluster.open("stock", unisono.Dict[str, int])
+            >>> async def restock(tx):
+            ...     tx.set(stock, "tea", count := await tx.get(stock, "tea", 0) + 5)
+            ...     return count
+            >>> await cluster.transact(restock)
+            5
+        """
+        return await transact(self._session, function, *arguments)
 
     # -- coordination ------------------------------------------------------------------------------
 

@@ -3,9 +3,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import AbstractContextManager
 from datetime import timedelta
-from typing import TYPE_CHECKING, Self, TypeVar
+from typing import TYPE_CHECKING, Self, TypeVar, TypeVarTuple
 
 from unisono._base.durations import to_seconds
 from unisono._base.errors import UsageError
@@ -14,6 +15,7 @@ from unisono.store.client.sync.admin import Admin
 from unisono.store.client.sync.handles import create_handle
 from unisono.store.client.sync.lease import Lease, grant_lease
 from unisono.store.client.sync.locks import Barrier, Lock, fenced
+from unisono.store.client.sync.transaction import Transaction, transact
 from unisono.store.wire.calls import ObjectCalls
 
 if TYPE_CHECKING:
@@ -24,6 +26,7 @@ if TYPE_CHECKING:
     from unisono.store.client.sync.session import Session
 
 T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
 
 
 class Cluster:
@@ -136,6 +139,34 @@ class Cluster:
             UsageError: If an argument is invalid.
         """
         return self._session.command(ObjectCalls.delete, name, (), alone=True)
+
+    def transaction(self) -> Transaction:
+        """Create a transaction across any `Dict` and `Queue`, to be used with `with`."""
+        return Transaction(self._session)
+
+    def transact(self, function: Callable[[Transaction, *Ts], T], *arguments: *Ts) -> T:
+        """Run `function` in a transaction, and again in a new one whenever that has a conflict.
+
+        Args:
+            function: Is passed the `Transaction`. It should have no other effects.
+            *arguments: Are passed to it after that.
+
+        Returns:
+            What `function` returned in the transaction that has committed.
+
+        Raises:
+            Conflict: If the conflicts outlast the timeout, or if running `function` again has not
+                changed the revisions that it requires.
+
+        Example:
+            >>> stock = cluster.open("stock", blocking.Dict[str, int])
+            >>> def restock(tx):
+            ...     tx.set(stock, "tea", count := tx.get(stock, "tea", 0) + 5)
+            ...     return count
+            >>> cluster.transact(restock)
+            5
+        """
+        return transact(self._session, function, *arguments)
 
     # -- coordination ------------------------------------------------------------------------------
 

@@ -1,0 +1,297 @@
+# Generated from ../aio/transaction.py by tools/generate_blocking.py.
+"""`Transaction`, which collects changes to several objects and sends them as one write."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import timedelta
+from typing import Any, Final, Literal, Self, TypeVar, TypeVarTuple, overload
+
+from unisono._base.errors import Conflict, JobGone, PermissionDenied, UsageError
+from unisono._os.callbacks import check_async_callback, check_callback, check_finished
+from unisono._os.entropy import random_bytes
+from unisono.replication.levels import RAISE_ADVICE
+from unisono.store.client import fences
+from unisono.store.client.entries import AnyLease, Enqueued, Job, Put
+from unisono.store.client.remote.requests import WriteDestination
+from unisono.store.client.sync.dictionary import Dict, has_ephemeral_keys
+from unisono.store.client.sync.job_queue import Queue
+from unisono.store.client.sync.primitives import IS_BLOCKING, sleep
+from unisono.store.client.sync.reservations import Reservation
+from unisono.store.client.sync.session import Session
+from unisono.store.limits import OPERATION_BYTES_MAX
+from unisono.store.wire.calls import (
+    DictCalls,
+    KeyChanges,
+    QueueCalls,
+    Step,
+    TransactionCalls,
+    as_row,
+)
+from unisono.store.wire.keys import NO_EXPIRY, Key, check_key_count
+from unisono.store.wire.plain_values import describe_excess
+from unisono.store.wire.transactions import check_counts, split_steps
+from unisono.store.wire.values import K, V
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+PAUSE_SECONDS_MIN: Final = 0.002
+PAUSE_SECONDS_MAX: Final = 0.5
+"""The range of the longest pause after a conflict, which doubles with each one."""
+
+
+class Transaction:
+    """Changes to several objects that take effect together or not at all.
+
+    Get one from `Cluster.transaction` or `Cluster.transact`. Its methods only collect the changes,
+    which are committed at the end of its block. If the block raises, nothing is written. Only `get`
+    sees the changes before then. Calls on the objects themselves are not part of the transaction.
+
+    It may concern 100 objects, 10,000 keys and 256 jobs, and take just under 1 MiB. Each `Dict`
+    gets one revision for all of its changes.
+
+    The end of the block raises the errors of any write, and also `Conflict` and `JobGone`. After
+    all of them but `CommitUnknown`, nothing has been written.
+
+    Attributes:
+        revisions: After the commit, the revision of each `Dict`, by name.
+        enqueued: After the commit, the result of each `put`, in the order of the calls.
+
+    Example:
+        >>> stock = cluster.open("stock", blocking.Dict[str, int])
+        >>> parcels = cluster.open("parcels", blocking.Queue[str])
+        >>> stock.update({"tea": 5})
+        >>> with cluster.transaction() as tx:
+        ...     tx.set(stock, "tea", tx.get(stock, "tea", 0) - 1)
+        ...     tx.put(parcels, "tea for Ann")
+        >>> stock.get("tea"), parcels.count()
+        (4, 1)
+    """
+
+    def __init__(self, session: Session) -> None:
+        self.revisions: dict[str, int] = {}
+        self.enqueued: list[Enqueued] = []
+        self._session = session
+        self._phase: Literal["new", "open", "over"] = "new"
+        self._kinds: dict[bytes, str] = {}
+        self._keys: dict[bytes, KeyChanges] = {}
+        self._puts: list[Step] = []
+        self._jobs: dict[tuple[str, int], Reservation] = {}
+        self._fences: dict[fences.Fence, None] = {}
+        self._value_bytes = 0
+
+    def __enter__(self) -> Self:
+        if self._phase != "new":
+            raise UsageError("a transaction can be entered only once: call transaction() again")
+        self._phase = "open"
+        return self
+
+    def __exit__(self, _type: object, error: BaseException | None, _trace: object) -> None:
+        self._phase = "over"
+        if error is None and self._kinds:
+            self._commit()
+
+    # -- keys --------------------------------------------------------------------------------------
+
+    @overload
+    def get(self, items: Dict[K, V], key: K) -> V | None: ...
+    @overload
+    def get(self, items: Dict[K, V], key: K, default: T) -> V | T: ...
+    def get(self, items: Dict[K, V], key: K, default: Any = None) -> Any:
+        """Return the value of `key` in `items`, or `default`, and `require` that it stays so.
+
+        A key that this transaction has set or deleted is read from its own changes.
+
+        Raises:
+            Conflict: If the key has changed since an earlier `get` or `require`.
+        """
+        _, puts, _, deletes = self._open_keys(items)
+        if (stored := items._keys.encode_key(key)) in puts or stored in deletes:
+            return items._decode_or(stored, default)(puts.get(stored))
+        entry = items.entry(key)
+        self.require(items, key, entry.revision if entry else 0)
+        return entry.value if entry else default
+
+    def require(self, items: Dict[K, V], key: K, revision: int) -> None:
+        """Commit only if `key` in `items` has the `Entry.revision` given, or is missing for 0.
+
+        Raises:
+            Conflict: If the transaction already requires another `revision` of the key.
+        """
+        required = self._open_keys(items)[0]
+        (stored,) = items._encode_changes(require={key: revision})[0]
+        if required.setdefault(stored, revision) != revision:
+            raise Conflict(f"Dict {items._name!r}: key {key!r} has changed during the transaction")
+
+    def set(
+        self,
+        items: Dict[K, V],
+        key: K,
+        value: V,
+        *,
+        ttl: float | timedelta | None = None,
+        lease: AnyLease | int | None = None,
+        ephemeral: bool = False,
+    ) -> None:
+        """Set `key` in `items` to `value`. `ttl`, `lease` and `ephemeral` are as in `Dict.set`."""
+        _, puts, expiries, deletes = self._open_keys(items)
+        _, new, expiry, _ = items._encode_changes(put={key: Put(value, ttl, lease, ephemeral)})
+        ((stored, data),) = new.items()
+        self._count_bytes(len(data) - len(puts.get(stored, b"")))
+        if stored in deletes:  # as outside of a transaction, its old expiry has gone with it
+            del deletes[stored]
+            expiries[stored] = [NO_EXPIRY, None]
+        puts[stored] = data
+        expiries |= expiry
+
+    def delete(self, items: Dict[K, V], key: K) -> None:
+        """Remove `key` from `items`, if it exists."""
+        _, puts, expiries, deletes = self._open_keys(items)
+        stored = items._keys.encode_key(key)
+        self._count_bytes(-len(puts.pop(stored, b"")))
+        expiries.pop(stored, None)
+        deletes[stored] = None
+
+    def expire(self, items: Dict[K, V], key: K, ttl: float | timedelta) -> None:
+        """Give `key` in `items` a new `ttl` if it exists, as `Dict.expire` does."""
+        self._open_keys(items)[2].update(items._encode_changes(expire={key: ttl})[2])
+
+    # -- jobs --------------------------------------------------------------------------------------
+
+    def put(
+        self,
+        queue: Queue[V],
+        value: V,
+        *,
+        key: Key | None = None,
+        replace: bool = False,
+        delay: float | timedelta = 0,
+        priority: int = 0,
+        attempts: int = 25,
+        backoff: float | timedelta = 1.0,
+        follow_up: bool = False,
+    ) -> None:
+        """Add a job with `value` to `queue`. The options are those of `Queue.put`.
+
+        The jobs that the transaction acknowledges go first, and so free their keys and their room.
+        """
+        name = self._include(queue, Queue)
+        command, arguments = queue._encode_put(
+            value, key, delay, priority, attempts, backoff, follow_up, replace
+        )
+        self._count_bytes(sum(len(each) for each in arguments if type(each) is bytes))
+        self._puts.append(as_row((QueueCalls.kind, name, command.name, [*arguments])))
+
+    def acknowledge(self, job: Job[Any]) -> None:
+        """Delete `job`, and commit only if it still exists, whoever holds it by then.
+
+        However often the job runs, only one such transaction commits. The others raise `JobGone`.
+        The commit ends the reservation, and with it any deadline.
+
+        Args:
+            job: A job from `Queue.consume`, `Queue.reserve` or `Queue.take`.
+        """
+        if not isinstance(reservation := getattr(job, "_reservation", None), Reservation):
+            raise UsageError(f"expected a job from consume(), reserve() or take(), got {job!r}")
+        self._enlist(reservation._consumer.session, reservation._consumer.destination)
+        self._jobs[job.queue, job.id] = reservation
+
+    # -- collecting --------------------------------------------------------------------------------
+
+    def _open_keys(self, items: Dict[K, V]) -> KeyChanges:
+        changes = self._keys.setdefault(self._include(items, Dict), ({}, {}, {}, {}))
+        required, puts, expiries, deletes = changes
+        check_key_count(len(required) + len(puts) + len(deletes), len(expiries))
+        return changes
+
+    def _include(self, handle: Dict[Any, Any] | Queue[Any], kind: type) -> bytes:
+        if not isinstance(handle, kind):
+            raise UsageError(f"expected a {kind.__name__} of this connection, got {handle!r}")
+        to = handle._destination if isinstance(handle, Dict) else handle._to
+        self._enlist(handle._session, to)
+        # The commit may come after the end of a lock, and has to fail then.
+        self._fences |= dict.fromkeys(fences.current() + getattr(handle._session, "_fences", ()))
+        return to.name
+
+    def _enlist(self, session: Session, to: WriteDestination) -> None:
+        if self._phase != "open":
+            raise UsageError("a transaction can be used only inside its `with` block")
+        # In another cluster, a job would seem to be gone and a key would be the wrong one.
+        if session.core is not self._session.core:
+            raise UsageError(f"{to.kind} {to.name.decode()!r} belongs to another connection")
+        # The commit checks the limits exactly. This only stops a loop that has run past them.
+        check_counts(len(self._kinds), len(self._puts) + len(self._jobs))
+        if self._kinds.setdefault(to.name, to.kind) != to.kind:
+            raise UsageError(f"{to.name.decode()!r} cannot be both a Dict and a Queue")
+
+    def _count_bytes(self, growth: int) -> None:
+        """Stop once the values cannot fit, since all keys may have one and the same large one."""
+        if self._value_bytes + growth > OPERATION_BYTES_MAX:
+            raise describe_excess()
+        self._value_bytes += growth
+
+    # -- committing --------------------------------------------------------------------------------
+
+    def _list_steps(self) -> list[Step]:
+        """Return the acknowledgements first, so that a finished job is not taken for a conflict."""
+        steps: list[Step] = [
+            as_row((QueueCalls.kind, queue.encode(), QueueCalls.discard.name, [job]))
+            for queue, job in self._jobs
+        ]
+        for name, changes in self._keys.items():
+            steps.append(as_row((DictCalls.kind, name, DictCalls.transaction.name, [*changes])))
+        return steps + self._puts
+
+    def _commit(self) -> None:
+        parts = split_steps(steps := self._list_steps())
+        keeps_lease = any(map(has_ephemeral_keys, self._keys.values()))
+        to = WriteDestination(TransactionCalls.kind, b"", 0, (*self._fences,), 1, keeps_lease)
+        try:
+            results = self._session.write(to, TransactionCalls.commit, (steps,))
+        except JobGone as error:
+            self._jobs[error.queue, error.job_id].on_gone()
+            raise
+        except (UsageError, PermissionDenied):
+            self._check_level()
+            raise
+        for reservation in self._jobs.values():
+            reservation.on_gone()
+        by_name: dict[bytes, Any] = dict(zip(parts, map(iter, results), strict=True))
+        for kind, name, command, _ in steps:
+            result = next(by_name[name])
+            if kind == DictCalls.kind:
+                self.revisions[name.decode()] = result
+            elif command != QueueCalls.discard.name:
+                self.enqueued.append(Enqueued(*([result, True] if type(result) is int else result)))
+
+    def _check_level(self) -> None:
+        """Explain the refusal of a cluster that takes the transaction for an unknown object."""
+        try:
+            self._session.read(TransactionCalls.probe, "", ())
+        except UsageError:
+            if not self._session.is_closed:
+                needed = f"format level {TransactionCalls.commit.level}"
+                raise UsageError(f"a transaction needs {needed}: {RAISE_ADVICE}") from None
+
+
+def transact(session: Session, function: Callable[[Transaction, *Ts], T], *arguments: *Ts) -> T:
+    """Implement `Cluster.transact`, with "full jitter" (Brooker, 2015) between the runs."""
+    (check_callback if IS_BLOCKING else check_async_callback)(
+        "function", function, 1 + len(arguments)
+    )
+    deadline, _ = session.find_limits(None, waits=False)
+    previous, pause = None, PAUSE_SECONDS_MIN
+    while True:
+        transaction = Transaction(session)
+        try:
+            with transaction:
+                result = function(transaction, *arguments)
+                check_finished("the function", result)
+        except Conflict:
+            required = {name: changes[0] for name, changes in transaction._keys.items()}
+            if required == previous or session.now() + 2 * pause >= deadline:
+                raise
+        else:
+            return result
+        sleep(pause * random_bytes(1)[0] / 255)
+        previous, pause = required, min(2 * pause, PAUSE_SECONDS_MAX)

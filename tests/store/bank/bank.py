@@ -1,0 +1,218 @@
+"""A bank that relies on transactions alone: no handler checks whether its job has run before.
+
+Run as a program, it is one worker, which prints a line just before each commit.
+"""
+
+import asyncio
+import sys
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from random import Random
+from typing import NamedTuple
+
+import unisono
+from unisono import (
+    CommitUnknown,
+    Conflict,
+    Dict,
+    Job,
+    JobGone,
+    LeaseLost,
+    Queue,
+    QuotaExceeded,
+    Unavailable,
+)
+
+BRANCHES, ACCOUNTS = ("north", "south"), ("ann", "bob", "eve")
+TOTAL = "total"
+"""The key with the sum of a branch's accounts."""
+COMMITS = "taken", "statement", "consumed"
+"""The kinds of commit at which faults aim."""
+RECEIPTS_MAX = 2
+"""So few that the last step of a transfer is often refused."""
+OUTAGES = Unavailable, CommitUnknown
+
+
+class Transfer(NamedTuple):
+    number: int
+    amount: int
+    source: tuple[str, str]
+    target: tuple[str, str]
+
+
+class Bank:
+    """The objects of one connection."""
+
+    async def open(self, cluster: unisono.Cluster) -> "Bank":
+        self.cluster = cluster
+        self.branches = {name: await cluster.open(name, Dict[str, int]) for name in BRANCHES}
+        self.orders = await cluster.open("orders", Dict[int, Transfer])
+        self.mailed = await cluster.open("mailed", Dict[int, int])
+        self.transfers = await cluster.open("transfers", Queue[Transfer])
+        self.receipts = await cluster.open("receipts", Queue[int])
+        self.statements = await cluster.open("statements", Queue[int])
+        return self
+
+
+class Worker:
+    """Handles jobs. `stall` runs between the reads and the commit, where a fault hurts most."""
+
+    def __init__(self, bank: Bank, stall: Callable[[str], Awaitable[object]]) -> None:
+        self._bank, self._stall = bank, stall
+
+    async def run(self) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._bank.transfers.consume(self._transfer))
+            tasks.create_task(self._bank.receipts.consume(self._mail))
+            tasks.create_task(self._take_transfers())
+            tasks.create_task(self._number_statements())
+
+    async def _take_transfers(self) -> None:
+        """Unlike `consume`, this carries on with a job that has moved, as a thread would."""
+        while True:
+            for job in await self._bank.transfers.take():
+                with suppress(JobGone):
+                    while not await self._try_transfer(job, "taken", *OUTAGES):
+                        pass
+
+    async def _transfer(self, job: Job[Transfer]) -> None:
+        while not await self._try_transfer(job, "consumed"):
+            pass
+
+    async def _try_transfer(
+        self, job: Job[Transfer], kind: str, *tolerated: type[Exception]
+    ) -> bool:
+        bank, (number, amount, source, target) = self._bank, job.value
+        with suppress(Conflict, QuotaExceeded, *tolerated):
+            async with bank.cluster.transaction() as tx:
+                for (branch, account), change in (source, -amount), (target, amount):
+                    for key in account, TOTAL:
+                        balances = bank.branches[branch]
+                        tx.set(balances, key, await tx.get(balances, key, 0) + change)
+                tx.put(bank.receipts, number)
+                tx.acknowledge(job)
+                await self._stall(kind)
+            return True
+        await asyncio.sleep(0.1)
+        return False
+
+    async def _mail(self, job: Job[int]) -> None:
+        async with self._bank.cluster.transaction() as tx:
+            tx.set(self._bank.mailed, job.value, await tx.get(self._bank.mailed, job.value, 0) + 1)
+            tx.acknowledge(job)
+            await self._stall("receipt")
+
+    async def _number_statements(self) -> None:
+        """Only the fence keeps a former holder from repeating a number."""
+        while True:
+            with suppress(LeaseLost, *OUTAGES):
+                held = await self._bank.cluster.lock("statements").acquire()
+                try:
+                    numbers = await held.open("numbers", Dict[str, int])
+                    async with self._bank.cluster.transaction() as tx:
+                        tx.set(numbers, "last", number := await numbers.get("last", 0) + 1)
+                        tx.put(self._bank.statements, number)
+                        await self._stall("statement")
+                finally:
+                    held.release()
+            await asyncio.sleep(1)
+
+
+class Customer:
+    """Orders transfers through an outbox, and checks the books."""
+
+    def __init__(self, bank: Bank, seed: int) -> None:
+        self.events = Counter[str]()
+        self._bank, self._random = bank, Random(f"{seed}/customer")
+        self._ordered: list[Transfer] = []
+
+    async def run(self, faults: Awaitable[None], *, pause: float, patience: float) -> None:
+        """Order transfers until the faults are over. All must finish within `patience` seconds."""
+        await self._bank.receipts.set_limits(jobs_max=RECEIPTS_MAX)
+        watches = [await each.watch() for each in self._bank.branches.values()]
+        async with asyncio.TaskGroup() as tasks:
+            disturbing = asyncio.ensure_future(faults)
+            try:
+                watchers = [tasks.create_task(self._watch(each)) for each in watches]
+                while not disturbing.done():
+                    await self._order()
+                    with suppress(Conflict, *OUTAGES):
+                        await self._audit()
+                    await asyncio.sleep(self._random.uniform(0, 2 * pause))
+                await disturbing
+            finally:
+                disturbing.cancel()
+            await self._wait_until_idle(patience)
+            for task in watchers:
+                task.cancel()
+        await self._check_books()
+
+    async def _order(self) -> None:
+        bank, random = self._bank, self._random
+        source, target = ((random.choice(BRANCHES), random.choice(ACCOUNTS)) for _ in range(2))
+        transfer = Transfer(len(self._ordered), random.randrange(1, 10**6), source, target)
+        self._ordered.append(transfer)
+        with suppress(Conflict):  # an attempt that was in doubt has committed
+            while True:
+                with suppress(*OUTAGES):
+                    async with bank.cluster.transaction() as tx:
+                        tx.require(bank.orders, transfer.number, 0)
+                        tx.set(bank.orders, transfer.number, transfer)
+                        tx.put(bank.transfers, transfer)
+                    return
+
+    async def _audit(self) -> None:
+        async with self._bank.cluster.transaction() as tx:
+            totals = [await tx.get(each, TOTAL, 0) for each in self._bank.branches.values()]
+        assert sum(totals) == 0, "money was created or lost"
+        self.events["audits"] += 1
+
+    async def _watch(self, events: unisono.KeyWatch[unisono.KeyEvent[str, int]]) -> None:
+        balances, revision = Counter[str](), 0
+        async for event in events:
+            if event.revision != revision:
+                assert balances.total() == 2 * balances[TOTAL], "a watch saw half of a transfer"
+                self.events["revisions"] += 1
+            assert event.value is not None
+            balances[event.key], revision = event.value, event.revision
+
+    async def _wait_until_idle(self, seconds: float) -> None:
+        bank, loop = self._bank, asyncio.get_running_loop()
+        end = loop.time() + seconds
+        while True:
+            with suppress(Unavailable):
+                if not await bank.transfers.count() and not await bank.receipts.count():
+                    return
+            assert loop.time() < end, "the jobs were never finished"
+            await asyncio.sleep(0.5)
+
+    async def _check_books(self) -> None:
+        bank, expected = self._bank, Counter[tuple[str, str]]()
+        for _, amount, source, target in self._ordered:
+            expected[source] -= amount
+            expected[target] += amount
+        for (branch, account), balance in expected.items():
+            found = await bank.branches[branch].get(account)
+            assert found == balance, "a transfer did not happen exactly once"
+        orders = {each async for _, each in bank.orders.items()}
+        assert orders == {*self._ordered}, "an order was lost"
+        mailed = {number: count async for number, count in bank.mailed.items()}
+        assert mailed == dict.fromkeys(range(len(self._ordered)), 1), "a receipt was not sent once"
+        numbers = [job.value async for job in bank.statements.waiting()]
+        assert numbers == [*range(1, len(numbers) + 1)], "a number was repeated or skipped"
+        self.events.update(transfers=len(self._ordered), statements=len(numbers))
+
+
+async def main() -> None:
+    async def stall(kind: str) -> None:
+        sys.stdout.write(f"{kind}\n")
+        sys.stdout.flush()
+        await asyncio.sleep(0.02)
+
+    async with unisono.connect() as cluster:
+        await Worker(await Bank().open(cluster), stall).run()
+
+
+if __name__ == "__main__":
+    asyncio.run(main())
