@@ -17,6 +17,7 @@ from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any, Final, ParamSpec
 
 from unisono._base.errors import UsageError
+from unisono._base.text import show_value
 
 LOG: Final = logging.getLogger("unisono")
 _P = ParamSpec("_P")
@@ -84,7 +85,7 @@ def find_function(callback: Any) -> Any:
 
 def _check_call(name: str, callback: object, arguments: int, *, may_yield: bool) -> Any:
     if not callable(callback):
-        raise UsageError(f"{name} must be a function, got {callback!r}")
+        raise UsageError(f"{name} must be a function, got {show_value(callback)}")
     try:
         # A decorator may supply some of the arguments of the function that it wraps.
         signature = inspect.signature(callback, follow_wrapped=False)

@@ -29,6 +29,7 @@ from unisono._base.ids import Credentials
 from unisono._base.inline_calls import run_inline
 from unisono._base.levels import Levels
 from unisono._base.limits import KIB
+from unisono._base.text import show_value
 from unisono._os.entropy import random_bytes
 from unisono._os.linux.control_server import OWNER, ControlServer, Response
 from unisono._os.linux.endpoint import Endpoint
@@ -264,7 +265,7 @@ async def time_limit(
 ) -> AsyncGenerator[None, None]:
     """Cancel the block after `seconds` and raise a ClusterTimeout that gives the likely cause."""
     if seconds is not None and not seconds > 0:
-        raise UsageError(f"timeout must be positive or None, got {seconds!r}")
+        raise UsageError(f"timeout must be positive or None, got {show_value(seconds)}")
     try:
         async with asyncio.timeout(seconds):
             yield

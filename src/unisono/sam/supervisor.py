@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, Literal
 
 from unisono._base.errors import UsageError
 from unisono._base.ids import SECOND
+from unisono._base.text import show_value
 from unisono._os.callbacks import check_callback
 from unisono.sam import call
 from unisono.sam.driver import Driver, Program
@@ -187,7 +188,7 @@ def _parse_restart(name: str) -> Restart:
         return Restart(name)
     except ValueError:
         allowed = ", ".join(repr(policy.value) for policy in Restart)
-        raise UsageError(f"restart must be one of {allowed}, got {name!r}") from None
+        raise UsageError(f"restart must be one of {allowed}, got {show_value(name)}") from None
 
 
 def _to_nanoseconds(name: str, seconds: float) -> int:

@@ -4,6 +4,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from unisono._base.errors import ClusterError, CsError, UsageError
+from unisono._base.text import show_value
 from unisono._os.callbacks import LOG, guard_observer
 
 _ARGUMENT_COUNTS: Final = {
@@ -36,7 +37,7 @@ def guard_callbacks(
     """
     try:
         if not isinstance(callbacks, Mapping | None):
-            raise UsageError(f"callbacks must map names to functions, got {callbacks!r}")
+            raise UsageError(f"callbacks must map names to functions, got {show_value(callbacks)}")
         return {
             name: _guard(name, each) for name, each in (callbacks or {}).items() if each is not None
         }
@@ -47,5 +48,7 @@ def guard_callbacks(
 
 def _guard(name: str, callback: Callable[..., None]) -> Callable[..., None]:
     if name not in _ARGUMENT_COUNTS:
-        raise UsageError(f"unknown callback {name!r}: expected one of {[*_ARGUMENT_COUNTS]}")
+        raise UsageError(
+            f"unknown callback {show_value(name)}: expected one of {[*_ARGUMENT_COUNTS]}"
+        )
     return guard_observer(name, callback, _ARGUMENT_COUNTS[name])

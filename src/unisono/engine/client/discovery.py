@@ -9,6 +9,7 @@ from enum import Enum
 from pathlib import Path
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UnisonoError, UsageError
+from unisono._base.text import show_value
 from unisono._os.linux.endpoint import (
     Endpoint,
     default_endpoint,
@@ -32,7 +33,7 @@ def parse_protocol(protocol: str) -> Protocol:
         return Protocol(protocol)
     except ValueError:
         raise UsageError(
-            f"invalid protocol {protocol!r}: expected 'auto', 'stream' or 'qb'"
+            f"invalid protocol {show_value(protocol)}: expected 'auto', 'stream' or 'qb'"
         ) from None
 
 

@@ -14,6 +14,7 @@ from unisono._base.errors import (
     UnisonoError,
     UsageError,
 )
+from unisono._base.text import show_value
 from unisono.store.limits import JOB_ERROR_BYTES_MAX, TTL_SECONDS_MAX
 
 
@@ -60,7 +61,9 @@ def to_ms(name: str, seconds: object, low: float = 0) -> int:
     """Return the option `name` in milliseconds. Raises UsageError if it is out of range."""
     seconds = to_seconds(seconds)
     if not (isinstance(seconds, (int, float)) and low <= seconds <= TTL_SECONDS_MAX):
-        raise UsageError(f"{name} must be from {low} to {TTL_SECONDS_MAX} seconds, got {seconds!r}")
+        raise UsageError(
+            f"{name} must be from {low} to {TTL_SECONDS_MAX} seconds, got {show_value(seconds)}"
+        )
     return ceil(seconds * 1000)
 
 

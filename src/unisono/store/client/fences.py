@@ -27,6 +27,7 @@ from msgspec import Struct
 
 from unisono._base.durations import to_seconds
 from unisono._base.errors import UsageError
+from unisono._base.text import show_value
 from unisono._os.lease_host import lease_host
 
 TOKEN_MAX: Final = 2**63 - 1
@@ -164,7 +165,9 @@ def select(fences: tuple[Fence, ...], session: object, cluster: bytes) -> list[F
 def check_token(token: object) -> None:
     """Raise UsageError unless `token` can be a fencing token."""
     if type(token) is not int or not 0 < token <= TOKEN_MAX:
-        raise UsageError(f"invalid fencing token {token!r}: expected the `token` of a held lock")
+        raise UsageError(
+            f"invalid fencing token {show_value(token)}: expected the `token` of a held lock"
+        )
 
 
 @contextmanager
@@ -219,7 +222,9 @@ def timeout(seconds: float | timedelta | None) -> Iterator[None]:
     """
     seconds = to_seconds(seconds)
     if seconds is not None and not is_duration(seconds, -inf):
-        raise UsageError(f"invalid timeout {seconds!r}: expected a number of seconds, or None")
+        raise UsageError(
+            f"invalid timeout {show_value(seconds)}: expected a number of seconds, or None"
+        )
     outer = _scope.get()
     while outer is not None and outer.deadline is None:
         outer = outer.outer

@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 
 from unisono._base.errors import UsageError
 from unisono._base.limits import NODES_MAX
+from unisono._base.text import show_value
 
 DEFAULT_NAMESPACE: Final = "default"
 NAMESPACE_BYTES_MAX: Final = 64
@@ -33,7 +34,7 @@ def parse_member_options(
     if not (is_valid and 0 < len(namespace.encode()) <= NAMESPACE_BYTES_MAX):
         raise UsageError(
             f"namespace must be 1 to {NAMESPACE_BYTES_MAX} bytes of printable text without a "
-            f"slash, got {namespace!r}"
+            f"slash, got {show_value(namespace)}"
         )
     if data_dir is not None and not os.fspath(data_dir):
         raise UsageError("data_dir must not be empty: pass a directory")

@@ -6,6 +6,7 @@ The event is polled, which works with every kind of event and takes no lock in a
 from typing import Final, Protocol
 
 from unisono._base.errors import UsageError
+from unisono._base.text import show_value
 
 STOP_POLL_SECONDS: Final = 0.1
 STOPPED: Final = "the `stop` event is set"
@@ -25,5 +26,5 @@ class Stopped(Exception):
 def check_stop(stop: StopFlag | None) -> StopFlag | None:
     """Return `stop`. Raises UsageError unless it is an event or None."""
     if stop is not None and (isinstance(stop, type) or not callable(getattr(stop, "is_set", None))):
-        raise UsageError(f"stop must be an event, got {stop!r}")
+        raise UsageError(f"stop must be an event, got {show_value(stop)}")
     return stop

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Self
 
 from unisono._base.errors import ClusterError, CsError, UsageError
 from unisono._base.inline_calls import run_inline
+from unisono._base.text import show_value
 from unisono._os.linux.key_file import choose_key
 from unisono.engine.client.aio.node import Node
 from unisono.replication.host import Host, create_host
@@ -66,7 +67,7 @@ class Server:
         keyring = Keyring(secret if key_file is None else Path(key_file).absolute())
         has_own_ring = isinstance(name, str) and not name.startswith((DAEMON, "/"))
         if not isinstance(insecure, bool):  # the text "false" is true
-            raise UsageError(f"insecure must be True or False, got {insecure!r}")
+            raise UsageError(f"insecure must be True or False, got {show_value(insecure)}")
         if insecure and (has_own_ring or keyring.source):
             raise UsageError("insecure applies only to a member on a daemon's ring without a key")
         keyring.is_overdue = not (has_own_ring or keyring.source or insecure)

@@ -3,6 +3,7 @@
 from typing import Final, NamedTuple
 
 from unisono._base.errors import UsageError
+from unisono._base.text import show_value
 
 UNIX: Final = "unix:"
 PORT_MAX: Final = 65_535
@@ -24,7 +25,7 @@ def parse_address(address: str) -> TcpAddress | str:
         UsageError: If the address is malformed.
     """
     if not isinstance(address, str):  # for example a list, instead of its elements
-        raise UsageError(f"invalid address {address!r}: expected a string")
+        raise UsageError(f"invalid address {show_value(address)}: expected a string")
     if address.startswith(UNIX) and address != UNIX and "\0" not in address:
         return address.removeprefix(UNIX)
     host, _, port = address.rpartition(":")

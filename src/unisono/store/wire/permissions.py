@@ -10,6 +10,7 @@ from urllib.parse import quote, unquote, unquote_to_bytes
 
 from unisono._base.errors import UsageError
 from unisono._base.limits import KIB
+from unisono._base.text import show_value
 from unisono.store.limits import REVOCATION_BYTES_MAX
 
 LEVELS: Final = ("read", "write", "admin")
@@ -112,7 +113,9 @@ def read_revocation(entry: object) -> list[str]:
     """Return what an entry may mean: a name as in the certificate, or as members show it."""
     size_max = REVOCATION_BYTES_MAX
     if not (isinstance(entry, str) and entry.isprintable() and 0 < len(entry.encode()) <= size_max):
-        raise UsageError(f"expected a client's name of 1 to {size_max} bytes, got {entry!r:.200}")
+        raise UsageError(
+            f"expected a client's name of 1 to {size_max} bytes, got {show_value(entry)}"
+        )
     if entry.startswith("unix:"):
         raise UsageError(f"{entry} has no credentials: change --allow-user or --allow-group")
     return sorted({entry, unquote(entry)})

@@ -16,6 +16,7 @@ from unisono._base.holds import (
     Hold,
     LeaseState,
 )
+from unisono._base.text import show_value
 from unisono.store.client.aio.session import Session
 from unisono.store.client.fences import is_duration, seconds_left
 from unisono.store.client.remote.requests import CLOSED
@@ -228,7 +229,7 @@ async def grant_lease(session: Session, ttl: float) -> Lease:
     """Create a lease that ends `ttl` seconds after its last renewal. Raises UsageError."""
     if not is_duration(ttl, 0, TTL_SECONDS_MAX):
         raise UsageError(
-            f"invalid ttl {ttl!r}: expected positive seconds, at most {TTL_SECONDS_MAX}"
+            f"invalid ttl {show_value(ttl)}: expected positive seconds, at most {TTL_SECONDS_MAX}"
         )
     sent_at = session.now()
     lease = Lease(session, await session.command(LeaseCalls.grant, "", (float(ttl),), alone=True))

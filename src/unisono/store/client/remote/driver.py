@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, TypeVarTuple
 
 from unisono._base.errors import UnisonoError, UsageError
 from unisono._base.limits import KIB
+from unisono._base.text import show_value
 from unisono._os import forks, native
 from unisono._os.portable import SEND_FLAGS, check_origin
 from unisono.store.client.fences import is_duration
@@ -54,12 +55,18 @@ class BaseDriver(ABC):
     ) -> None:
         """Check the settings, without connecting. Raises UsageError."""
         if timeout is not None and not is_duration(timeout, 0):
-            raise UsageError(f"invalid timeout {timeout!r}: expected positive seconds, or None")
+            raise UsageError(
+                f"invalid timeout {show_value(timeout)}: expected positive seconds, or None"
+            )
         low, high = LEASE_SECONDS_MIN, REMOTE_LEASE_SECONDS_MAX / LEASE_SHARE
         if lease is not None and not (is_duration(lease, 0, high) and lease >= low):
-            raise UsageError(f"invalid lease {lease!r}: expected {low:g} to {high:g} seconds")
+            raise UsageError(
+                f"invalid lease {show_value(lease)}: expected {low:g} to {high:g} seconds"
+            )
         if reads not in READ_MODES:
-            raise UsageError(f"invalid reads {reads!r}: expected 'linearizable' or 'leased'")
+            raise UsageError(
+                f"invalid reads {show_value(reads)}: expected 'linearizable' or 'leased'"
+            )
         self.leases_reads = reads == "leased"
         self.addresses, self.timeout = [*dict.fromkeys(addresses)], timeout
         self._dial, self._lease, self._namespace, self._advice = dial, lease, namespace, advice

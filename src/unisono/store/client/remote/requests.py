@@ -6,6 +6,7 @@ from typing import Any, Final, TypeAlias, final
 from msgspec import Struct
 
 from unisono._base.errors import ClusterError, CsError, UsageError
+from unisono._base.text import show_value
 from unisono.store.client.fences import Fence
 from unisono.store.limits import COMMANDS_PER_BATCH_MAX
 from unisono.store.wire import messages
@@ -108,7 +109,9 @@ def encode_name(name: str | bytes) -> bytes:
             raise UsageError(f"name too long (maximum {messages.NAME_BYTES_MAX} bytes)")
         data = name if isinstance(name, bytes) else name.encode()
     except (UnicodeError, AttributeError, TypeError):
-        raise UsageError(f"invalid name {name!r}: expected a valid Unicode string") from None
+        raise UsageError(
+            f"invalid name {show_value(name)}: expected a valid Unicode string"
+        ) from None
     if len(data) > messages.NAME_BYTES_MAX:
         raise UsageError(f"name too long: {len(data)} bytes (maximum {messages.NAME_BYTES_MAX})")
     return data

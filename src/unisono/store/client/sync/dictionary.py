@@ -33,6 +33,7 @@ from unisono._base.errors import (
     UnisonoError,
     UsageError,
 )
+from unisono._base.text import show_value
 from unisono._os import forks
 from unisono.store.client import fences
 from unisono.store.client.decoder import Decoder
@@ -228,7 +229,9 @@ class Dict(Generic[K, V]):
         keys: Selection = check_prefix(prefix)
         if key is not ...:
             if prefix:
-                raise UsageError(f"a watch takes a prefix or a key, got {prefix!r} and {key!r}")
+                raise UsageError(
+                    f"a watch takes a prefix or a key, got {prefix!r} and {show_value(key)}"
+                )
             keys = OneKey(self._keys.encode_key(key))
             validate_key(keys.key)
         watch = KeyWatch(self._session, self._name, keys, after, self._make_event)
@@ -630,7 +633,7 @@ def _encode_ttl(ttl: object) -> int:
         return NO_EXPIRY
     if not isinstance(ttl, int | float) or not 0 <= ttl <= TTL_SECONDS_MAX:
         expected = f"from 0 to {TTL_SECONDS_MAX} seconds, or math.inf"
-        raise UsageError(f"ttl must be {expected}, got {ttl!r}")
+        raise UsageError(f"ttl must be {expected}, got {show_value(ttl)}")
     return ceil(ttl * 1000)
 
 
@@ -800,7 +803,7 @@ class DictMirror(Mapping[K, V]):
         self, session: Session, name: str, keys: Codec, decoder: Decoder, max_staleness: float
     ) -> None:
         if type(max_staleness) not in (int, float) or not max_staleness > 0:
-            raise UsageError(f"max_staleness must be positive, got {max_staleness!r}")
+            raise UsageError(f"max_staleness must be positive, got {show_value(max_staleness)}")
         self._session = session
         self._name = name
         self._keys, self._decoder = keys, decoder

@@ -7,6 +7,7 @@ from typing import Any, Final, TypeVar, get_args, get_origin
 from msgspec.structs import replace
 
 from unisono._base.errors import UsageError
+from unisono._base.text import show_value
 from unisono.store.client.fences import Fence
 from unisono.store.client.remote.requests import WriteDestination
 from unisono.store.client.sync.collection_types import Counter, Set
@@ -42,7 +43,7 @@ class FencedSession:
 def create_handle(session: Session | FencedSession, name: str, kind: type[T]) -> T:
     """Return a handle on an object. Raises UsageError."""
     if (builtin := _find_builtin(kind)) is None:
-        raise UsageError(f"cannot open a {kind!r}: expected Dict, Set, Counter or Queue")
+        raise UsageError(f"cannot open a {show_value(kind)}: expected Dict, Set, Counter or Queue")
     handle: T = builtin(session, name, _find_type_arguments(kind))
     return handle
 

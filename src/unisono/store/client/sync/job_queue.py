@@ -14,6 +14,7 @@ from typing import Any, Final, Generic, overload
 
 from unisono._base.durations import to_seconds
 from unisono._base.errors import ClusterError, UsageError
+from unisono._base.text import show_value
 from unisono._os.callbacks import check_async_callback, check_callback
 from unisono.store.client.decisions import encode_reason, to_ms
 from unisono.store.client.entries import Enqueued, Job, JobInfo
@@ -307,7 +308,9 @@ class Queue(Generic[V]):
             validate_number("the number of queues", 1 + len(also), 1, QUEUES_PER_WAIT_MAX)
             if all(map(self._shares_connection, also)):
                 return [each._consumer for each in also]
-        raise UsageError(f"also must be a list of queues of the same connection, got {also!r}")
+        raise UsageError(
+            f"also must be a list of queues of the same connection, got {show_value(also)}"
+        )
 
     def _shares_connection(self, other: object) -> bool:
         return isinstance(other, Queue) and other._session.core is self._session.core
@@ -353,7 +356,9 @@ class Queue(Generic[V]):
             CommitUnknown: If the cluster has not answered in time. The client keeps trying.
             UsageError: If the job is not from `take`, or `delay` is out of range.
         """
-        options = to_ms("delay", delay), encode_reason(str(error)), bool(keep_place)
+        given: object = error
+        reason = str(given) if isinstance(given, str | BaseException) else show_value(given)
+        options = to_ms("delay", delay), encode_reason(reason), bool(keep_place)
         reservation = _find_reservation(job)
         return reservation.hand_back(QueueCalls.release, (reservation.ticket, *options), wait=wait)
 
@@ -372,7 +377,9 @@ class Queue(Generic[V]):
             UsageError: If the job is not from `take`, or `error` is not an exception.
         """
         if not isinstance(error, Exception):
-            raise UsageError(f"error must be an exception, such as Retry(...), got {error!r:.100}")
+            raise UsageError(
+                f"error must be an exception, such as Retry(...), got {show_value(error)}"
+            )
         reservation = _find_reservation(job)
         failure = reservation.plan_failure(error, is_interrupted=False)
         return reservation.hand_back(*failure, wait=wait)
@@ -507,7 +514,7 @@ class Queue(Generic[V]):
 def _to_id(job: object) -> int:
     number = job.id if isinstance(job, Job | Enqueued) else job
     if type(number) is not int:
-        raise UsageError(f"expected a job or its ID, got {job!r:.100}: pass a key as key=")
+        raise UsageError(f"expected a job or its ID, got {show_value(job)}: pass a key as key=")
     return number
 
 
@@ -534,5 +541,5 @@ def _check_timeout(timeout: float | timedelta | None) -> float | None:
 def _find_reservation(job: object) -> Reservation:
     reservation = job._reservation if isinstance(job, Job) else None
     if not (isinstance(reservation, Reservation) and reservation.is_from_take):
-        raise UsageError(f"expected a job that take() has returned, got {job!r}")
+        raise UsageError(f"expected a job that take() has returned, got {show_value(job)}")
     return reservation

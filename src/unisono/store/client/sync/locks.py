@@ -40,6 +40,7 @@ from unisono._base.holds import (
     LEASE_EXPIRED,
     Hold,
 )
+from unisono._base.text import show_value
 from unisono.store import limits
 from unisono.store.client import fences
 from unisono.store.client.fences import Fence, FencedBlock, seconds_left, watch_exit, watched_exit
@@ -831,7 +832,7 @@ def break_lock(session: Session, name: str, *, force: bool) -> bool:
 def _check_name(name: object) -> str:
     """Return `name` as a plain string. Raises UsageError if it is not a valid name."""
     if not isinstance(name, str):
-        raise UsageError(f"name must be a string, got {name!r}")
+        raise UsageError(f"name must be a string, got {show_value(name)}")
     if len(name) > NAME_BYTES_MAX:  # before it is copied
         raise UsageError(f"name too long (maximum {NAME_BYTES_MAX} bytes)")
     try:
@@ -846,7 +847,9 @@ def _check_name(name: object) -> str:
 def _check_count(argument: str, count: object) -> int:
     """Return a number of permits or parties. Raises UsageError if it is out of range."""
     if not (isinstance(count, int) and 1 <= count <= limits.PERMITS_MAX):
-        raise UsageError(f"{argument} must be from 1 to {limits.PERMITS_MAX}, got {count!r}")
+        raise UsageError(
+            f"{argument} must be from 1 to {limits.PERMITS_MAX}, got {show_value(count)}"
+        )
     return int(count)
 
 
@@ -856,7 +859,9 @@ def _check_seconds(argument: str, value: object, *, may_be_zero: bool = True) ->
     if isinstance(value, int | float) and (value > 0 or (may_be_zero and value == 0)):
         return min(value, limits.TTL_SECONDS_MAX)
     sign = "non-negative" if may_be_zero else "positive"
-    raise UsageError(f"{argument} must be a {sign} number of seconds or None, got {value!r}")
+    raise UsageError(
+        f"{argument} must be a {sign} number of seconds or None, got {show_value(value)}"
+    )
 
 
 def _check_value(value: object) -> bytes:

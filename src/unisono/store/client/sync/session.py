@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from unisono._base.errors import ClusterError, LeaseLost, Unavailable, UnisonoError, UsageError
 from unisono._base.holds import Hold, LeaseState
+from unisono._base.text import show_value
 from unisono._os import forks
 from unisono.store.client import fences
 from unisono.store.client.fences import current_deadline, current_scope, is_duration
@@ -408,7 +409,9 @@ class Session(Driver):
     def ready(self, timeout: float | None = None) -> None:
         """Wait until a majority confirms a read."""
         if timeout is not None and not is_duration(timeout, -inf):
-            raise UsageError(f"invalid timeout {timeout!r}: expected a number of seconds, or None")
+            raise UsageError(
+                f"invalid timeout {show_value(timeout)}: expected a number of seconds, or None"
+            )
         self.read(LeaseCalls.sync, "", (), waits=True, timeout=timeout)
 
     def close(self) -> None:

@@ -8,6 +8,7 @@ from datetime import timedelta
 from typing import Any, Final, Literal, Self, TypeVar, TypeVarTuple, overload
 
 from unisono._base.errors import Conflict, JobGone, PermissionDenied, UsageError
+from unisono._base.text import show_value
 from unisono._os.callbacks import check_async_callback, check_callback, check_finished
 from unisono._os.entropy import random_bytes
 from unisono.replication.levels import RAISE_ADVICE
@@ -192,7 +193,9 @@ class Transaction:
             job: A job from `Queue.consume`, `Queue.reserve` or `Queue.take`.
         """
         if not isinstance(reservation := getattr(job, "_reservation", None), Reservation):
-            raise UsageError(f"expected a job from consume(), reserve() or take(), got {job!r}")
+            raise UsageError(
+                f"expected a job from consume(), reserve() or take(), got {show_value(job)}"
+            )
         self._enlist(reservation._consumer.session, reservation._consumer.destination)
         self._jobs[job.queue, job.id] = reservation
 
@@ -206,7 +209,9 @@ class Transaction:
 
     def _include(self, handle: Dict[Any, Any] | Queue[Any], kind: type) -> bytes:
         if not isinstance(handle, kind):
-            raise UsageError(f"expected a {kind.__name__} of this connection, got {handle!r}")
+            raise UsageError(
+                f"expected a {kind.__name__} of this connection, got {show_value(handle)}"
+            )
         to = handle._destination if isinstance(handle, Dict) else handle._to
         self._enlist(handle._session, to)
         # The commit may come after the end of a lock, and has to fail then.
