@@ -214,25 +214,31 @@ class Table(Collection, Mapping[K, bytes]):
         _, number, index, entry = self._locate(key)
         if entry is None:
             raise KeyError(key)
-        self._remove(number, index, index + 1)
+        self._remove([(number, index, index + 1)])
 
     def delete_many(self, keys: Sequence[K]) -> Cells:
         """Remove keys that exist, and return their columns. Adjacent keys go in one step."""
-        cells = array("Q")
-        for number, start, end in self._find_runs(keys):
-            cells += self._remove(number, start, end)
-        return cells
+        return self._remove(self._find_runs(keys))
 
-    def _remove(self, number: int, start: int, end: int) -> Cells:
-        page, low, high = self._open_page(number), start * self.width, end * self.width
-        entries, cells = page.entries[start:end], page.cells[low:high]
-        self._journal.undo.append((Table._restore, self, cells, entries))
-        del page.entries[start:end], page.cells[low:high]
-        self._count -= end - start
+    def _remove(self, runs: Iterable[tuple[int, int, int]]) -> Cells:
+        removed, width, undo = array("Q"), self.width, self._journal.undo
+        rankings = self._rankings.values()
         self._last_key = _NO_KEY
-        self._note_cells(number, cells)
-        self._resize(number, -len(entries[0]) if end - start == 1 else -sum(map(len, entries)))
-        return cells
+        for number, start, end in runs:
+            if (page := self._pages[number]).epoch != self._epoch:
+                page = self._open_page(number)
+            span = slice(start * width, end * width)
+            entries, cells = page.entries[start:end], page.cells[span]
+            undo.append((Table._restore, self, cells, entries))
+            del page.entries[start:end], page.cells[span]
+            removed += cells
+            self._count -= end - start
+            for ranking in rankings:
+                if self._bounds[number] not in ranking.stale:
+                    self._note_cells(number, cells)
+                    break
+            self._resize(number, -len(entries[0]) if end - start == 1 else -sum(map(len, entries)))
+        return removed
 
     def _restore(self, cells: "Cells | None", entries: list[bytes]) -> None:
         """Bring back entries that have been removed with their cells, or else overwritten."""
@@ -493,7 +499,13 @@ class KeyTable(Table[StoredKey]):
         last = self._pages[-1].entries
         if last and last[-1] < _AFTER_STRINGS:
             keys = [key for key in keys if type(key) is str]
-        return [key for key in keys if self._locate(key)[3]]
+        found, bounds, pages, pack = [], self._bounds, self._pages, self.pack
+        for key in keys:
+            entries = pages[bisect_right(bounds, head := pack(key)) - 1].entries
+            index = bisect_left(entries, head)
+            if index < len(entries) and entries[index].startswith(head):
+                found.append(key)
+        return found
 
     def list_cells(self, first: StoredKey) -> Iterator[tuple[bytes, Cells]]:
         """Iterate over the values and columns from a key on. The table must not change."""
