@@ -1,7 +1,9 @@
 """`Store`, and the fixture that provides it."""
 
+import asyncio
 import subprocess
 import sys
+from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
 
@@ -39,6 +41,38 @@ def test_blocking_client_gets_delayed_jobs(unisono_store: Store) -> None:
         assert job.value == "later"
     with pytest.raises(unisono.UsageError, match="cannot advance by -1"):
         unisono_store.advance(-1)
+
+
+def test_advance_skips_the_back_off_of_a_block_that_has_failed(unisono_store: Store) -> None:
+    jobs = unisono_store.connect_blocking(lease=300).open("jobs", blocking.Queue[str])
+    jobs.put("mail", backoff=3600)
+    for attempt in range(1, 10):
+        with suppress(OSError), jobs.reserve(timeout=0) as job:
+            raise OSError
+        unisono_store.advance(3600)
+        assert job.attempt == attempt
+
+
+async def test_advance_does_not_overtake_a_failure_in_another_task(unisono_store: Store) -> None:
+    async def handle(job: unisono.Job[int]) -> None:
+        failed.append(job.id)
+        has_run.set()
+        raise unisono.Retry(delay=3600)
+
+    async with unisono_store.connect(lease=300) as cluster:
+        jobs, has_run = await cluster.open("jobs", unisono.Queue[int]), asyncio.Event()
+        await asyncio.gather(*(jobs.put(n) for n in range(3)))
+        for _ in range(5):
+            has_run.clear()
+            stop, failed = asyncio.Event(), list[int]()
+            consumers = asyncio.gather(*(jobs.consume(handle, stop=stop) for _ in range(3)))
+            await has_run.wait()
+            stop.set()
+            expected = {*failed}
+            unisono_store.advance(3600)
+            await consumers
+            assert expected <= {job.id async for job in jobs.jobs("ready")}
+            unisono_store.advance(3600)
 
 
 @pytest.mark.long

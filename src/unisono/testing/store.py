@@ -21,6 +21,7 @@ from unisono.replication.protocol.storage import Contents
 from unisono.replication.storage.backup_file import NamedLog
 from unisono.replication.storage.maintenance import restore
 from unisono.replication.store import UnsyncedStore, store_factory
+from unisono.store.client.aio.driver import send_queued_calls
 from unisono.store.client.member_options import DEFAULT_NAMESPACE
 from unisono.store.client.url import format_url
 from unisono.store.server.member import Member, log_name
@@ -120,8 +121,9 @@ class Store:
 
         This affects the TTLs of keys, the delays, back-offs and deadlines of jobs, and leases from
         `grant_lease`. Connections keep their locks and ephemeral keys, and `time.time()` does not
-        change. A timer that starts as a result, such as the back-off after a missed deadline, needs
-        another call. Asyncio tests call this without `await`.
+        change. The failure of a job whose block has ended is recorded first. A timer that starts as
+        a result, such as the back-off after a missed deadline, needs another call. Asyncio tests
+        call this without `await`.
 
         Args:
             seconds: The time to skip, in seconds.
@@ -137,5 +139,10 @@ class Store:
 
 async def _advance(seconds: float, member: Member) -> None:
     """Include the safety margins, so that skipping exactly a TTL ends it."""
+    # A failure whose caller has not waited for it must not begin its back-off after the skip. The
+    # member reads it during the first commit, and the second waits for it.
+    send_queued_calls()
+    await member.driver.commit(b"")
+    await member.driver.commit()
     await member.key_expiry.advance(seconds * TTL_STRETCH + ROUNDING_SECONDS)
     await member.expiry.advance(seconds * CLOCK_RATE_RATIO_MAX)

@@ -5,6 +5,7 @@ import logging
 from contextlib import suppress
 from datetime import timedelta
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -25,6 +26,10 @@ from unisono import (
 )
 from unisono._base.levels import Levels
 from unisono.store import limits
+from unisono.store.client.remote.channel import Channel
+from unisono.store.client.remote.core import ClientCore
+from unisono.store.state.catalog import Catalog
+from unisono.store.wire import messages
 
 
 async def find(jobs: Queue[Any], *job: Any, **key: Any) -> JobInfo[Any]:
@@ -134,6 +139,90 @@ def test_only_failures_are_logged_as_errors(caplog: pytest.LogCaptureFixture) ->
         "INFO",
         "ERROR",
     ]
+
+
+@simulated
+async def test_consumer_of_a_backlog_needs_one_request_and_entry_for_each_job(
+    lab: QueueCluster, jobs: Queue[Any]
+) -> None:
+    async def handle(job: Job[Any]) -> None:
+        if job.value == 19:
+            stop.set()
+
+    stop = asyncio.Event()
+    await asyncio.gather(*map(jobs.put, range(30)))
+    with (
+        patch.object(Catalog, "apply", autospec=True, side_effect=Catalog.apply) as apply,
+        patch.object(Channel, "send", autospec=True, side_effect=Channel.send) as send,
+    ):
+        await jobs.consume(handle, stop=stop)
+    sent = [type(call.args[1]) for call in send.call_args_list]
+    assert (sent.count(messages.Write), sent.count(messages.Read), apply.call_count) == (21, 0, 21)
+    assert [(x.value, x.attempt) async for x in jobs.jobs()] == [(n, 0) for n in range(20, 30)]
+
+
+@simulated
+async def test_job_is_acknowledged_although_the_next_is_refused(
+    lab: QueueCluster, jobs: Queue[Any]
+) -> None:
+    async def handle(_job: Job[Any]) -> None:
+        await held.release()
+
+    await asyncio.gather(jobs.put(0), jobs.put(1))
+    held = await lab.cluster.lock("leader").acquire()
+    assert held is not None
+    fenced = await held.open("jobs", Queue[Any])
+    await jobs.put(2)
+    with pytest.raises(LeaseLost):
+        await fenced.consume(handle)
+    assert [(x.value, x.attempt) async for x in jobs.jobs()] == [(1, 0), (2, 0)]
+
+
+@pytest.mark.parametrize("turns", range(6))
+def test_consumer_that_is_cancelled_between_jobs_repeats_and_strands_none(turns: int) -> None:
+    async def scenario(_lab: QueueCluster, jobs: Queue[Any]) -> None:
+        async def handle(job: Job[Any]) -> None:
+            is_done.set()
+            if job.value:
+                await asyncio.sleep(100)
+
+        is_done = asyncio.Event()
+        await asyncio.gather(jobs.put(0), jobs.put(1))
+        consumer = asyncio.create_task(jobs.consume(handle))
+        await is_done.wait()
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        consumer.cancel()
+        await asyncio.sleep(1)
+        assert [(x.value, x.state) async for x in jobs.jobs()] == [(1, "ready")]
+
+    QueueCluster().run(scenario)
+
+
+@simulated
+async def test_call_serves_as_a_future_or_as_a_coroutine(
+    lab: QueueCluster, jobs: Queue[Any]
+) -> None:
+    calls = [asyncio.ensure_future(jobs.put(0)), asyncio.create_task(jobs.put(1))]
+    done, _ = await asyncio.wait(calls)
+    assert {each.result() for each in done} == {x.id async for x in jobs.jobs()}
+
+
+@simulated
+async def test_waits_share_one_timer_for_their_stop_events(
+    lab: QueueCluster, jobs: Queue[Any]
+) -> None:
+    stops, waits = [asyncio.Event() for _ in range(20)], []
+    for stop in stops:
+        waits.append(asyncio.create_task(jobs.take(stop=stop)))
+        await asyncio.sleep(0.004)
+    with patch.object(ClientCore, "_sweep", autospec=True, side_effect=ClientCore._sweep) as sweep:
+        await asyncio.sleep(1)
+    assert sweep.call_count < 15
+    for stop, wait in zip(stops, waits, strict=True):
+        assert not wait.done()
+        stop.set()
+        assert await asyncio.wait_for(wait, 0.11) == []
 
 
 # -- producers -------------------------------------------------------------------------------------

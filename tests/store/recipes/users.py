@@ -62,7 +62,7 @@ class Users:
         kind, value = await reply
         del self._pending[key]
         if kind == "error":
-            name = value.partition("(")[0]
+            name = value.partition("(")[0].replace("LockBusy", "Unavailable")  # its base class
             assert name in (*DOCUMENTED_ERRORS, CRASHED), f"{function} raised {value}"
             self.errors[f"{function}: {value}"] += 1
             raise RequestError(name)

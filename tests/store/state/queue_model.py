@@ -125,6 +125,10 @@ class QueueModel:
     def reserve(self, ticket: int, deadline: int | None) -> int | None:
         return next(iter(self.take([ticket], deadline, is_running=True)), None)
 
+    def discard_and_reserve(self, number: int, ticket: int, deadline: int | None) -> int | None:
+        self.discard(number)
+        return self.reserve(ticket, deadline)
+
     def release(self, ticket: int, delay: int, _error: bytes, keeps_place: object) -> None:
         for job in self._find(ticket):
             job.attempt -= 1

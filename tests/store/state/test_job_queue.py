@@ -85,9 +85,11 @@ def sample_call(random: Random, name: str, model: QueueModel) -> tuple[Any, ...]
     arguments["retry"] = [pick([job, *(n for n, x in model.jobs.items() if x.state == "dead")])]
     doomed = [b"job", 0, 1, 20, 255]  # it soon fails, and leaves its key to another job
     arguments["put_with_key"] = [pick(KEYS), *pick((arguments["put"], doomed))]
-    arguments["replace"] = arguments["put_and_replace"] = arguments["put_with_key"]
+    edit = pick((arguments["put_with_key"], [pick(KEYS), b"edit", pick((0, 50)), 2, 20, 255]))
+    arguments["replace"] = arguments["put_and_replace"] = edit
     arguments["reschedule"] = [ticket, b"later", pick((None, 0, 50))]
     arguments["take_back"] = pick(([pick([*held, job]), None], [None, pick(KEYS)]))
+    arguments["discard_and_reserve"] = [*arguments["discard"], *arguments["reserve"]]
     arguments["cancel"] = arguments["take_back"]
     call = arguments[name.replace("follow_up", "put")]
     if random.random() < 0.1:
@@ -99,8 +101,8 @@ def check_result(model: QueueModel, name: str, call: tuple[Any, ...], result: An
     if type(result) is str:
         assert result.startswith(("UsageError", "Quota"))
         return
-    if result and name in ("reserve", "take"):
-        result = result[0] if name == "reserve" else [row[0] for row in result]
+    if result and name in ("reserve", "discard_and_reserve", "take"):
+        result = [row[0] for row in result] if name == "take" else result[0]
     assert result == getattr(model, name)(*call)
 
 
@@ -130,7 +132,8 @@ def check_seed(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     names = [*QueueState.list_commands(LEVELS.high), "put", "put", "reserve", "fail", "release"]
     names += "put_with_key", "put_with_key"
     if seed % 2:  # a successor needs a job with a key at the front
-        names = [each for each in names if each != "put"] + ["replace", "take"] * 4
+        names = [each for each in names if not each.startswith(("put", "follow_up"))]
+        names += ["replace", "replace", "take", "take"] * 3 + ["cancel"]
     for step in range(400):
         one.time = two.time = random.randrange(100)
         model.lease, name = random.randint(1, 2), random.choice(names)
@@ -138,7 +141,7 @@ def check_seed(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
         for call, result in zip(calls, one.run(model.lease, name, *calls), strict=True):
             assert [result] == two.run(model.lease, name, call)
             check_result(model, name, call, result)
-        model.end_lease(count := int(step % 3 == 0))
+        model.end_lease(count := int(step % (30 if seed % 2 else 3) == 0))
         for replica in one, two:
             replica.end_lease(model.lease, count)
         for each in (one, two, model) if step % 11 == 0 else ():
@@ -200,7 +203,7 @@ BUGS = {
 def test_model_finds_bug(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(job_queue, "_discard_all", None, raising=False)  # a decorator names it
     with Mutant(bug, bug, *BUGS[bug]).applied(), pytest.raises(AssertionError):
-        list(map(check_seed, range(6), [monkeypatch] * 6))
+        list(map(check_seed, range(20), [monkeypatch] * 20))
 
 
 def test_dying_consumers_bury_only_a_job_that_they_were_running() -> None:
@@ -304,7 +307,23 @@ def test_each_connection_reserves_a_bounded_number_of_jobs(monkeypatch: pytest.M
     *reserved, refused = replica.run(1, "reserve", *((ticket, None) for ticket in range(3)))
     assert [row[0] for row in reserved] == [1, 2]
     assert refused.startswith("QuotaExceeded('too many jobs reserved")
+    assert replica.run(1, "discard_and_reserve", (9, 2, None)) == [None]
     assert replica.run(2, "reserve", (0, None))[0][0] == 3
+    replica.run(1, "put", (b"job", 0, 1, 0))
+    assert replica.run(1, "discard_and_reserve", (1, 2, None))[0][0] == 4
+
+
+@pytest.mark.parametrize("has_successor", [False, True])
+def test_consumers_that_share_a_batch_get_what_they_would_get_alone(has_successor: bool) -> None:
+    one, calls = Replica(), [(1, 2, 100), (2, 3, 100)]
+    one.run(1, "replace", *[(key, b"job", 0, 2, 0, 0) for key in "abc"])
+    one.run(1, "take", ([0, 1], 100))
+    if has_successor:
+        one.run(1, "replace", ("b", b"urgent", 0, 2, 0, 9))
+    two, results = one.copy(), one.run(1, "discard_and_reserve", *calls)
+    assert [row and row[0] for row in results] == [3, 4 if has_successor else None]
+    assert results == [two.run(1, "discard_and_reserve", call)[0] for call in calls]
+    assert [*one.queue.snapshot()] == [*two.queue.snapshot()]
 
 
 def test_index_totals_all_queues_and_lists_first_those_that_need_attention() -> None:

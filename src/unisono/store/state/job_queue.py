@@ -54,6 +54,12 @@ def _validate_numbers(name: str, numbers: list[int]) -> None:
     validate_number(name, max(numbers), 0)
 
 
+def _find_common(deadlines: list[int | None]) -> int | None:
+    if len({*map(type, deadlines)}) > 1 or deadlines.count(deadlines[0]) < len(deadlines):
+        raise UsageError("the reservations have different deadlines")
+    return deadlines[0]
+
+
 def _begin_attempt(
     data: bytes, lease: int, is_running: bool, now: int
 ) -> tuple[Callable[[int], bytes], bytes, tuple[int, str, *tuple[Any, ...]]]:
@@ -328,21 +334,29 @@ class QueueState(JobTable):
         self, tickets: list[int], deadline_ms: int | None, is_running: bool
     ) -> list[JobRow]:
         """Reserve a job for as many of the tickets as possible."""
+        self._check_reservations(tickets, deadline_ms)
+        if min(len(tickets), self.indexes.counts[READY]) > self._count_free_tickets():
+            limit = limits.RESERVATIONS_PER_LEASE_MAX
+            raise QuotaExceeded(f"too many jobs reserved by one connection (maximum {limit})")
+        return self._hand_out(tickets, deadline_ms, is_running)
+
+    def _check_reservations(self, tickets: list[int], deadline_ms: int | None) -> None:
         _validate_numbers("ticket", tickets)
         if deadline_ms is not None:
             validate_ttl(deadline_ms, 1)
-        held = self.indexes.tickets.get(self._context.lease, {}).keys()
-        if not held.isdisjoint(tickets):
+        if not self.indexes.tickets.get(self._context.lease, {}).keys().isdisjoint(tickets):
             raise UsageError("a ticket is already in use")
-        tickets = tickets[: self.indexes.counts[READY]]
-        if len(held) + len(tickets) > (limit := limits.RESERVATIONS_PER_LEASE_MAX):
-            raise QuotaExceeded(f"too many jobs reserved by one connection (maximum {limit})")
-        return self._hand_out(tickets, deadline_ms, is_running) if tickets else []
+
+    def _count_free_tickets(self) -> int:
+        held = self.indexes.tickets.get(self._context.lease, ())
+        return limits.RESERVATIONS_PER_LEASE_MAX - len(held)
 
     def _hand_out(
         self, tickets: list[int], deadline_ms: int | None, is_running: bool
     ) -> list[JobRow]:
         """Reserve ready jobs, and return their rows, with None for a large value."""
+        if not (tickets := tickets[: min(self.indexes.counts[READY], self._count_free_tickets())]):
+            return []
         self.leases.attach(lease := self._context.lease)
         jobs = self.indexes.add_tickets(lease, tickets, now := self._now)
         stored = self._rows.read_many(jobs)
@@ -360,15 +374,33 @@ class QueueState(JobTable):
         return results
 
     def _reserve_all(self, tickets: list[int], deadlines: list[int | None]) -> list[JobRow | None]:
-        if len({*map(type, deadlines)}) > 1 or deadlines.count(deadlines[0]) < len(deadlines):
-            raise UsageError("the reservations have different deadlines")
-        results = self._reserve(tickets, deadlines[0], is_running=True)
+        results = self._reserve(tickets, _find_common(deadlines), is_running=True)
         return results + [None] * (len(tickets) - len(results))
 
     @command(QueueCalls.reserve, bulk=_reserve_all)
     def reserve(self, ticket: int, deadline_ms: int | None) -> JobRow | None:
         """Reserve the next ready job to run it now, or return None if there is none."""
         return next(iter(self._reserve([ticket], deadline_ms, is_running=True)), None)
+
+    def _discard_and_reserve_all(
+        self, jobs: list[int], tickets: list[int], deadlines: list[int | None]
+    ) -> list[JobRow | None]:
+        self._check_reservations(tickets, deadline_ms := _find_common(deadlines))
+        if self.indexes.counts[BLOCKED]:
+            raise UsageError("each deletion may change which job is next")
+        self._discard_all(jobs)
+        results = self._hand_out(tickets, deadline_ms, is_running=True)
+        return results + [None] * (len(tickets) - len(results))
+
+    @command(QueueCalls.discard_and_reserve, bulk=_discard_and_reserve_all)
+    def discard_and_reserve(self, job: int, ticket: int, deadline_ms: int | None) -> JobRow | None:
+        """Run `discard` and `reserve`, so that a consumer needs one entry of the log for each job.
+
+        A caller that has too many reservations gets no job, since its deletion must not fail.
+        """
+        self._check_reservations([ticket], deadline_ms)
+        self.discard(job)
+        return next(iter(self._hand_out([ticket], deadline_ms, is_running=True)), None)
 
     @command(QueueCalls.take)
     def take(self, tickets: list[int], deadline_ms: int | None) -> list[JobRow]:

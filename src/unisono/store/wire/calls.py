@@ -256,6 +256,9 @@ class QueueCalls:
     take_back: CommandType[JobName, bool] = CommandType(level=6)
     purge: CommandType[tuple[bool, int | None], tuple[int, int | None]] = CommandType()
     reserve: CommandType[tuple[int, int | None], JobRow | None] = CommandType()
+    discard_and_reserve: CommandType[tuple[int, int, int | None], JobRow | None] = CommandType(
+        level=6
+    )
     take: CommandType[tuple[list[int], int | None], list[JobRow]] = CommandType()
     release: CommandType[tuple[int, int, bytes, bool], None] = CommandType()
     fail: CommandType[tuple[int, bytes, bool], None] = CommandType()

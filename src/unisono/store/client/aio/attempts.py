@@ -3,12 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from inspect import isawaitable  # only with an event loop
 from math import inf
 from typing import Generic
 
-from unisono._base.errors import JobGone, LeaseLost, QueueEmpty, UsageError, WaitStopped
+from unisono._base.errors import (
+    JobGone,
+    LeaseLost,
+    QueueEmpty,
+    UnisonoError,
+    UsageError,
+    WaitStopped,
+)
 from unisono._os.callbacks import check_finished
 from unisono.store.client.aio.reservations import LOG, Consumer, Reservation
 from unisono.store.client.decisions import Retry, describe_error, unwrap
@@ -121,6 +128,21 @@ class Worker(Attempt, Generic[V]):
                 LOG.info("Job %d of Queue(%r) asks for a retry in attempt %d: %s", *names, error)
             else:
                 LOG.exception("Job %d of Queue(%r) failed in attempt %d", *names)
+
+    async def _succeed(self) -> None:
+        """Ask for the next job together with the acknowledgement, unless this job is the last."""
+        finished, stop = self._reservation, self._stop
+        is_last = TERMINATION.is_pending or (stop is not None and stop.is_set())
+        try:
+            if finished.is_at_level_6 and not (finished.is_gone or is_last):
+                self._interruptions.begin_job()
+                # This can fail where the acknowledgement does not, as under a lock that has moved.
+                with suppress(UnisonoError):
+                    request = self._consumer.request
+                    self._taken = await request(None, self._deadline_ms, inf, stop, finished)
+            await finished.commit_acknowledgement()
+        finally:
+            finished.end_with_success()
 
     async def _run_handler(self, job: Job[V]) -> None:
         """Run the handler to its end. What concerns only its job is raised as an `Exception`."""

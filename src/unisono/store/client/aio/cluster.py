@@ -198,9 +198,9 @@ class Cluster:
             grace: The time that a holder has to stop after it has lost the lock, in seconds. It is
                 part of the connection's lease, and defaults to a tenth of it.
             timeout: Maximum time to wait for other holders, in seconds. None waits indefinitely.
-                A free lock is acquired with any timeout.
-            stop: An event that ends the wait within 0.1 seconds. Like the timeout, it makes
-                `async with` raise `Unavailable`. It has no effect on a lock that is held.
+                A free lock is acquired with any timeout, and a busy one raises `LockBusy`.
+            stop: An event that ends the wait within 0.1 seconds. `async with` then raises
+                `WaitStopped`. It has no effect on a lock that is held.
 
         Returns:
             The lock, not yet acquired.

@@ -176,6 +176,15 @@ class _Standby:
 _standby: Final = _Standby()
 
 
+def send_queued_calls() -> None:
+    """Send what the clients that hold something have left for the next turn of their loops.
+
+    Call this in a thread that runs none of those loops.
+    """
+    for driver in _standby.drivers.copy():
+        driver.step(bool)
+
+
 class Driver(BaseDriver):
     """Sends a lone call at once, and the further calls of a loop iteration together."""
 

@@ -92,12 +92,17 @@ class Consumer(Generic[V]):
         return []
 
     async def request(
-        self, count: int | None, deadline_ms: int | None, end: float, stop: StopFlag | None
+        self,
+        count: int | None,
+        deadline_ms: int | None,
+        end: float,
+        stop: StopFlag | None,
+        finished: Reservation | None = None,
     ) -> list[tuple[Job[V], Reservation]]:
         """Reserve up to `count` jobs, or with None, one that runs immediately.
 
         In an outage, return none before the time `end`, and raise Unavailable after it. Return
-        none if `stop` is set.
+        none if `stop` is set. If the request succeeds, it has also deleted the job of `finished`.
         """
         session, shared, taken = self.session, None, []
         tickets = [*islice(iter(session.next_number, None), count or 1)]
@@ -107,7 +112,12 @@ class Consumer(Generic[V]):
                 hold = await session.hold(stop=stop)
                 shared = self._shared = SharedHold(session, self.name, hold, tickets)
             to = shared.destination
-            if count is None:
+            if finished is not None:
+                arguments = finished.job, tickets[0], deadline_ms
+                row = await session.write(to, QueueCalls.discard_and_reserve, arguments, stop=stop)
+                finished.on_gone()
+                rows = [row] if row else []
+            elif count is None:
                 row = await session.write(
                     to, QueueCalls.reserve, (tickets[0], deadline_ms), stop=stop
                 )
@@ -224,8 +234,8 @@ class Reservation:
         "_ending",
         "_has_ended",
         "_is_acknowledged",
-        "_is_gone",
-        "_job",
+        "is_gone",
+        "job",
         "is_at_level_6",
         "is_from_take",
         "shared",
@@ -234,12 +244,12 @@ class Reservation:
 
     def __init__(self, consumer: Consumer[Any], shared: SharedHold, ticket: int) -> None:
         self._consumer, self.shared, self.ticket = consumer, shared, ticket
-        self._job, self._has_ended, self._is_acknowledged = 0, False, False
-        self._is_gone = self.is_at_level_6 = self.is_from_take = False
+        self.job, self._has_ended, self._is_acknowledged = 0, False, False
+        self.is_gone = self.is_at_level_6 = self.is_from_take = False
         self._ending: Event | None = None
 
     def __str__(self) -> str:
-        return f"job {self._job} of queue {self._consumer.name!r}"
+        return f"job {self.job} of queue {self._consumer.name!r}"
 
     @property
     def _is_open(self) -> bool:
@@ -256,7 +266,7 @@ class Reservation:
 
     def decode(self, row: JobRow) -> Job[Any] | None:
         """Return the job, or end the reservation if the job is lost or cannot be decoded."""
-        consumer, hold, self._job = self._consumer, self.shared.hold, row[0]
+        consumer, hold, self.job = self._consumer, self.shared.hold, row[0]
         if row[1] is None or hold.loss:
             self.end(RELEASE_UNTOUCHED, (self.ticket,))
             return None
@@ -285,8 +295,8 @@ class Reservation:
         """Delete the job, and repeat that in the background if it is not confirmed."""
         session, to = self._consumer.session, self._consumer.destination
         try:
-            if not self._is_gone:
-                await session.write(to, QueueCalls.discard, (self._job,), is_fenced=False)
+            if not self.is_gone:
+                await session.write(to, QueueCalls.discard, (self.job,), is_fenced=False)
                 self.on_gone()
         except UnisonoError as error:
             self._raise_unconfirmed(error)
@@ -295,13 +305,13 @@ class Reservation:
 
     def on_gone(self) -> None:
         """Record that the deletion of the job has been committed."""
-        self._is_gone = self._is_acknowledged = True
+        self.is_gone = self._is_acknowledged = True
         self.end_with_success()
 
     def end_with_success(self) -> None:
         """Delete the job in the background, unless that is done or under way."""
         if not self._is_acknowledged:
-            self._consumer.session.acknowledge(self._consumer.name, self._job)
+            self._consumer.session.acknowledge(self._consumer.name, self.job)
         if self.shared.is_taken_away(self.ticket):  # or every renewal would report it again
             self.end(RELEASE_UNTOUCHED, (self.ticket,))
         self._is_acknowledged = self._has_ended = True
