@@ -7,6 +7,9 @@ from pathlib import Path
 import pytest
 
 import unisono
+from tests.mutants.mutant import Mutant
+from tests.store.support.lab import Members, simulate
+from unisono.store.server import lease_expiry
 from unisono.testing import Cluster
 
 LEASE = 30
@@ -41,3 +44,26 @@ def test_restarts_do_not_keep_a_lease_alive(size: int, seconds_max: float, tmp_p
             restarts.cancel()
 
     sim.run(main(), hours=0.1)
+
+
+def test_view_reprieves_many_leases_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The last one is about to expire, and must not do so before its turn."""
+    monkeypatch.setattr(lease_expiry, "LEASES_PER_ENTRY_MAX", 1)
+
+    async def work(members: Members) -> None:
+        cluster, count = members.running[1], 10
+        member = cluster._route.member
+        leases = [await cluster.grant_lease(4 - number / 10) for number in range(count)]
+        expiry, live = member.expiry, member.catalog.leases.live
+        await asyncio.sleep(2.9)
+        await asyncio.sleep(expiry._countdowns[leases[-1].id].due - expiry._read_clock() - 0.002)
+        expiry.on_reset()
+        assert sum(each.reprieves for each in expiry._countdowns.values()) <= 1
+        for seconds, left in (1.5, count), (1, 0):
+            await asyncio.sleep(seconds)
+            assert sum(each.id in live for each in leases) == left
+
+    simulate(work, size=1)
+    mutant = Mutant("", "", lease_expiry.LeaseExpiry, "_tick", " or self._reviews", "")
+    with mutant.applied(), pytest.raises(AssertionError, match="== 10"):
+        simulate(work, size=1)

@@ -23,7 +23,8 @@ seen it after it was measured, so rule 3 still holds.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Hashable, Sequence
+from collections import deque
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from functools import partial
 from heapq import heapify, heappop, heappush
 from itertools import islice
@@ -116,6 +117,8 @@ class LeaseExpiry:
         self._checkpoint_at = self._checkpoint_seconds = FIRST_CHECKPOINT_SECONDS
         self._unvisited: list[int] = []
         """The leases that the current checkpoint has yet to look at."""
+        self._reviews: deque[Iterator[None]] = deque()
+        """The visits to all leases that are under way. Nothing expires before they are done."""
         self._neighbours: dict[int, bool] = {}
         """The sessions in members' processes on this host, and whether each was seen running."""
         self._timers: dict[Hashable, asyncio.TimerHandle] = {}
@@ -162,9 +165,7 @@ class LeaseExpiry:
             self._paused_at = self._read_at if self._paused_at is None else self._paused_at
         elif self._paused_at is not None:
             if self._read_at - self._paused_at > OUTAGE_SECONDS:
-                for lease in self._table.live.values():
-                    self._restart(lease)
-                self._rebuild_heap()  # another member's checkpoint can bring a deadline forward
+                self._review(self._restart_live, self._table.live)
             self._paused_at = None
             self._tick_soon()
 
@@ -207,26 +208,54 @@ class LeaseExpiry:
 
     def on_reset(self) -> None:
         """Bring the countdowns up to date with the table."""
-        previous, now = self._countdowns | self._overdue, self._read_clock()
-        self._countdowns, self._overdue = {}, {}
-        for lease in self._table.live.values():
-            old = previous.get(lease.id)
-            earliest = now + min(REPRIEVE_SECONDS, lease.seconds)
-            if old is None or old.renewed_at != lease.renewed_at:
-                self.on_renewal(lease)
-            elif old.due < earliest and old.reprieves < REPRIEVES_MAX:
-                self._countdowns[lease.id] = _Countdown(old.renewed_at, earliest, old.reprieves + 1)
-            else:
-                due = min(old.due, now + self._find_remaining(lease))
-                self._countdowns[lease.id] = replace(old, due=due)
+        self._review(self._reconcile, {**self._table.live, **self._countdowns, **self._overdue})
+        now = self._read_clock()
         self._checkpoint_seconds = FIRST_CHECKPOINT_SECONDS  # more restarts are likely to follow
         self._checkpoint_at = min(self._checkpoint_at, now + FIRST_CHECKPOINT_SECONDS)
-        self._rebuild_heap()
-        self._tick_soon()
         began_at = self._catalog.locks.counters.delayed_at
         if began_at and began_at != self._delay[0]:
             self._delay = began_at, self._now()
             self._check_delay_soon(None)
+
+    def _review(self, visit: Callable[[int], None], numbers: Iterable[int]) -> None:
+        self._reviews.append(self._visit_in_steps(visit, [*numbers]))
+        if len(self._reviews) == 1:
+            self._continue_review()
+
+    def _visit_in_steps(self, visit: Callable[[int], None], numbers: list[int]) -> Iterator[None]:
+        for count, number in enumerate(numbers, 1):
+            visit(number)
+            if not count % LEASES_PER_ENTRY_MAX:
+                yield
+
+    def _continue_review(self) -> None:
+        for _ in self._reviews[0]:
+            self._set_timer("review", 0, self._continue_review)
+            return
+        self._reviews.popleft()
+        if self._reviews:
+            self._continue_review()
+        else:
+            self._rebuild_heap()  # another member's checkpoint can bring a deadline forward
+            self._tick_soon()
+
+    def _restart_live(self, number: int) -> None:
+        if lease := self._table.find(number):
+            self._restart(lease)
+
+    def _reconcile(self, number: int) -> None:
+        old = self._countdowns.pop(number, None) or self._overdue.pop(number, None)
+        if (lease := self._table.find(number)) is None:
+            return
+        now = self._read_clock()
+        earliest = now + min(REPRIEVE_SECONDS, lease.seconds)
+        if old is None or old.renewed_at != lease.renewed_at:
+            self.on_renewal(lease)
+        elif old.due < earliest and old.reprieves < REPRIEVES_MAX:
+            self._countdowns[number] = _Countdown(old.renewed_at, earliest, old.reprieves + 1)
+        else:
+            due = min(old.due, now + self._find_remaining(lease))
+            self._countdowns[number] = replace(old, due=due)
 
     def _find_remaining(self, lease: LeaseRecord) -> float:
         """Return the seconds that the log leaves a lease, but enough for a holder to reconnect."""
@@ -254,7 +283,7 @@ class LeaseExpiry:
 
     def _tick(self) -> None:
         self._is_tick_due = False
-        if self._paused_at is not None:
+        if self._paused_at is not None or self._reviews:
             return
         heap, now = self._heap, self._read_clock()
         for _ in range(LEASES_PER_ENTRY_MAX):
