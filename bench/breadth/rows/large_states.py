@@ -58,16 +58,15 @@ async def large_objects(lab: Lab, n: int) -> None:
 
 @row(10_000, 100_000)
 async def objects_with_timers(lab: Lab, n: int) -> None:
-    """Dicts with one key each. In the end, all keys expire in the same second."""
+    """Dicts with one key each. In the end, they are made to expire at about the same time."""
 
     async def shorten(number: int) -> None:
         items = await client.open(f"d{number}", unisono.Dict)
         await items.expire("k", max(due - time.monotonic(), TTL_SECONDS_MIN))
 
-    start = time.monotonic()
     await fill_objects(lab, n, VALUE, ttl=3600)
     async with unisono.connect(lab.url, **PATIENT) as client:
-        due = 2 * time.monotonic() - start
+        due = time.monotonic() + 1.2 * n * lab.results["create a Dict"]["unisono"]["wall"]
         with lab.timed("change a TTL", n):
             await for_each(n, shorten)
         last = lab.open(f"d{n - 1}")

@@ -4,6 +4,7 @@ import asyncio
 import gc
 import sys
 import tracemalloc
+import weakref
 from collections.abc import Callable, Iterator
 from itertools import islice
 
@@ -17,6 +18,7 @@ from unisono.store import limits
 from unisono.store.server.watches import read_changes
 from unisono.store.state import heap, object_table, tables
 from unisono.store.state.catalog import Catalog
+from unisono.store.state.lock_table import Ticket
 from unisono.store.state.operations import Delete, Evict, Expire, SetQuota, Tick
 from unisono.store.state.store_clock import STORE_CLOCK
 
@@ -165,6 +167,31 @@ def test_large_object_is_compact_and_hidden_from_the_collector(kind: str) -> Non
     assert max(map(count_visits, [original, copy])) < ITEMS / 4
 
 
+@pytest.mark.parametrize("kind", FILLS)
+def test_objects_that_cannot_be_packed_are_hidden_and_still_freed(
+    monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    monkeypatch.setattr(limits, "PACKED_BYTES_MAX", 0)
+    log, copy, count = Requests(), Catalog(), 2 * heap.BLOCKS_PER_STEP
+    for number in range(count):
+        log.call(FILLS[kind]("key"), kind=kind, name=b"%d" % number)
+    restore(copy, log.catalogs[0])
+    heap.free_blocks(len(heap.discarded))
+    for catalog in log.catalogs[0], copy:
+        assert count_visits(catalog) < 25 * count
+        parts = [weakref.ref(each) for each in list_tables(catalog)]
+        restore(catalog, Catalog())
+        heap.free_blocks()
+        assert 0 < sum(each() is not None for each in parts) < len(parts)
+        heap.free_blocks(len(heap.discarded))
+        assert not any(each() is not None for each in parts)
+
+
+def list_tables(catalog: Catalog) -> list[object]:
+    values = (x for each in catalog.objects.running.values() for x in vars(each.state).values())
+    return [each for each in values if isinstance(each, tables.Table)]
+
+
 @pytest.mark.parametrize("how", ["clear", "delete", "transfer"])
 def test_large_object_is_freed_in_steps(monkeypatch: pytest.MonkeyPatch, how: str) -> None:
     monkeypatch.setattr(tables, "PAGE_ENTRIES_MAX", 2)
@@ -262,3 +289,17 @@ def test_write_that_evicts_many_keys_ends_the_turn() -> None:
     assert not lab.has_yielded
     lab.call(("put", "large", bytes(size // 2)))
     assert lab.has_yielded
+
+
+def test_many_locks_are_restored_in_short_steps_and_hidden_from_the_collector() -> None:
+    catalog, copy, count = Catalog(), Catalog(), 3_000
+    catalog.locks.load(Ticket((1, n), (1, 1), b"%d" % n, 1, token=n + 1) for n in range(count))
+    receiver, assembler, steps = copy.begin_restore(), RecordAssembler(), [0]
+    for chunk in cut_into_chunks(catalog.snapshot(), MIB):
+        for record in assembler.feed(chunk):
+            receiver.add(record)
+        steps.append(len(receiver.locks.tickets))
+    receiver.finish()
+    assert steps == [0, 1_023, 2_047, count]
+    assert copy.locks.names == catalog.locks.names
+    assert not any(map(gc.is_tracked, copy.locks.queues.values()))

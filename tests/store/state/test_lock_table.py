@@ -206,6 +206,7 @@ def test_restored_table_behaves_like_the_original() -> None:
     """The commands include senseless ones, such as a shared request for a semaphore."""
     original, copy = Table(), Table()
     for step in range(1_000):
+        LockTable.__init__(copy, copy.leases, copy.effects)
         copy.load(row for record in original.snapshot() for row in decode_rows(record))
         first, second = (
             (take_random_step(Random(step), each), each.woken, each._grants, [*each.snapshot()])

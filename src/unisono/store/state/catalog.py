@@ -37,6 +37,7 @@ from unisono._base.levels import Levels, describe_mismatch
 from unisono._base.limits import MIB
 from unisono.replication.levels import NO_LEVEL
 from unisono.replication.protocol.log import LogEntry, ViewRecord
+from unisono.replication.protocol.storage import LastInChunk
 from unisono.store import limits
 from unisono.store.limits import QUOTA_BYTES_MAX
 from unisono.store.state.commands import (
@@ -62,7 +63,7 @@ from unisono.store.state.expiries import EXPIRIES_LEVEL, Expiries, merge_expirie
 from unisono.store.state.job_queue import QueueState
 from unisono.store.state.lease_records import LeaseRecord, Outcome, decode_lease
 from unisono.store.state.leases import LOCK_TABLE, LeaseTable, check_seconds
-from unisono.store.state.lock_table import LockTable, Row, decode_rows
+from unisono.store.state.lock_table import LockTable, decode_rows
 from unisono.store.state.object_table import (
     BUILTIN_TYPES,
     CatalogObject,
@@ -122,6 +123,8 @@ _LOCKS_TAG: Final = b"L"
 _LEASE_TAG: Final = b"E"
 _EXPIRIES_TAG: Final = b"X"
 _CLOCK_TAG: Final = b"C"
+_LOCK_RECORDS_PER_CHUNK: Final = 16
+"""They take about 10 ms to index."""
 _HISTORY_SHARE: Final = 8
 """The watch histories get this fraction of the budget, in addition to it."""
 _HISTORIES_DROPPED_MAX: Final = 8
@@ -592,6 +595,7 @@ class Catalog:
                 assert timers is not None and target.schedule is not None
                 relayed = clock.relay(name, timers, target.schedule)
                 target.state.tick(relayed, b"", entry.index, self.token_base)
+                self.objects.reschedule(target, plan_visit(timers, target.schedule.offset_ms))
                 self._settle(target)
                 allowance -= _OBJECT_COST + timers.step_size
         self._effects.append(TimersChanged(STORE_CLOCK))
@@ -624,8 +628,10 @@ class Catalog:
         """Keep an object's schedule up to date. Only started timers need a conversion first."""
         target.had_timers, name = timers.count > 0, STORE_CLOCK
         if (old := target.schedule) is not None:
-            new = plan_visit(timers, old.offset_ms) if timers.count else None
-            self.objects.reschedule(target, new)
+            if not timers.count:
+                self.objects.reschedule(target, None)
+            elif old.serial == UNSET:
+                self.objects.reschedule(target, plan_visit(timers, old.offset_ms))
         elif self.objects.clock.is_active and timers.count and timers.first_due_ms == UNSET:
             self._adopt(target, timers)
         else:
@@ -776,7 +782,10 @@ class Catalog:
             [_CLOCK_TAG + self.objects.clock.snapshot()] if self.objects.clock.is_active else [],
             self.objects.snapshot(),
             (_LEASE_TAG + record for record in self.leases.snapshot()),
-            (_LOCKS_TAG + record for record in self.locks.snapshot()),
+            (
+                (bytes if number % _LOCK_RECORDS_PER_CHUNK else LastInChunk)(_LOCKS_TAG + record)
+                for number, record in enumerate(self.locks.snapshot(), 1)
+            ),
         )
 
     def begin_restore(self) -> "CatalogReceiver":
@@ -790,7 +799,7 @@ class Catalog:
         self.participants, self.quota_bytes = header.participants, header.quota_bytes
         self.level, self.view_index = header.level, header.view_index
         self.leases.load(header.last_lease, snapshot.leases)
-        self.locks.load(snapshot.locks)
+        self.locks = snapshot.locks
         self.floor, self.used_bytes = header.floor, snapshot.objects.charged_bytes
         self.objects = snapshot.objects.finish()
         self.objects.history_growth = header.history_growth
@@ -908,7 +917,7 @@ class CatalogReceiver:
         self.header: CatalogHeader | None = None
         self.objects = ObjectLoader(catalog.leases)
         self.leases: list[LeaseRecord] = []
-        self.locks: list[Row] = []
+        self.locks = LockTable(catalog.leases, catalog._effects)
         self.expiries: Expiries = {}
 
     def add(self, record: bytes) -> None:
@@ -921,7 +930,7 @@ class CatalogReceiver:
             elif tag == _LEASE_TAG:
                 self.leases.append(decode_lease(record[1:]))
             elif tag == _LOCKS_TAG:
-                self.locks += decode_rows(record[1:])
+                self.locks.load(decode_rows(record[1:]))
             elif tag == _CLOCK_TAG:
                 self.objects.clock.load(record[1:])
             elif tag == _EXPIRIES_TAG:

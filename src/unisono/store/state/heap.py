@@ -5,7 +5,10 @@ items at once. Both take time in proportion to the data. Nothing here affects th
 """
 
 import ctypes
+import gc
+from array import array
 from collections import deque
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, Final, TypeVar
 
@@ -17,12 +20,14 @@ BLOCKS_PER_STEP: Final = 64
 _untrack: Final = ctypes.PYFUNCTYPE(None, ctypes.py_object)(
     ("PyObject_GC_UnTrack", ctypes.pythonapi)
 )
+_CONTAINERS: Final = frozenset({array, dict, list, set, tuple})
+"""Types that CPython can free although they are not tracked, as it can instances of classes."""
 discarded: Final = deque[Any]()
 """The blocks that wait for `free_blocks`. The members of a process share them, in any thread."""
 
 
-def new_block(items: list[T]) -> list[T]:
-    """Hide a list from the garbage collector and return it. A cycle through it would leak.
+def new_block(items: T) -> T:
+    """Hide a container from the garbage collector and return it. A cycle through it would leak.
 
     This also frees discarded blocks, so that they cannot pile up where no member is running.
     """
@@ -30,6 +35,20 @@ def new_block(items: list[T]) -> list[T]:
     if discarded:
         free_blocks(2)
     return items
+
+
+def hide(root: object, shared: Iterable[object]) -> None:
+    """Hide the containers of an object from the garbage collector, except for the `shared` ones.
+
+    A cycle through them would leak. Those that the object creates later remain visible.
+    """
+    pending, spared = [root], {*map(id, shared)}
+    while pending:
+        _untrack(parent := pending.pop())
+        for child in filter(gc.is_tracked, gc.get_referents(parent)):
+            is_own = type(child) in _CONTAINERS or type(child).__module__.startswith(__package__)
+            if is_own and id(child) not in spared:
+                pending.append(child)
 
 
 def free_blocks(count: int = BLOCKS_PER_STEP) -> None:
@@ -49,3 +68,14 @@ class Blocks(list[T]):
     def __del__(self) -> None:
         if len(self) > self._count_max:
             self._discard(self)
+
+
+class Directory(dict[bytes, T]):
+    """Objects by name, which are freed in the same way as `Blocks`."""
+
+    __slots__ = ()
+    _count_max, _discard = BLOCKS_PER_STEP, discarded.extend
+
+    def __del__(self) -> None:
+        if len(self) > self._count_max:
+            self._discard(self.values())

@@ -20,6 +20,7 @@ from unisono.replication.protocol.log import ViewRecord
 from unisono.store import limits
 from unisono.store.state.commands import table_command
 from unisono.store.state.effects import Effect, Wake
+from unisono.store.state.heap import new_block
 from unisono.store.state.lease_records import LeaseRecord
 from unisono.store.state.leases import LOCK_TABLE, LeaseTable
 from unisono.store.wire.calls import LockCalls
@@ -94,8 +95,8 @@ class LockQueue:
     def __init__(self, permits: int) -> None:
         self.permits = permits
         # A plain dict takes linear time to find its first key after many deletions.
-        self.holders: OrderedDict[Ticket, None] = OrderedDict()
-        self.waiters: OrderedDict[Ticket, None] = OrderedDict()
+        self.holders: OrderedDict[Ticket, None] = new_block(OrderedDict())
+        self.waiters: OrderedDict[Ticket, None] = new_block(OrderedDict())
 
     def admits(self, ticket: Ticket) -> bool:
         """Return True if `ticket` may join the holders."""
@@ -117,10 +118,23 @@ class LockTable:
         """
         self._leases = leases
         self._effects = effects
-        self._broken_at = 0
         self.room_bytes = limits.REMOTE_LOCK_BYTES_TOTAL_MAX
         """The size of the tickets that the members have room for."""
-        self.load(())
+        self.counters = Counters()
+        self.tickets: dict[Key, Ticket] = {}
+        """All tickets, in the order in which they joined their queues."""
+        self.passed: OrderedDict[Key, None] = OrderedDict()
+        """They outlive their leases, or a party that was partitioned would arrive twice."""
+        self.accounts: dict[int, Account] = {}
+        self.queues: dict[bytes, LockQueue] = {}
+        self.names: list[bytes] = []
+        """The keys of `queues`, sorted."""
+        self._grants: dict[int, int] = {}
+        """The lease of each holder, by fencing token."""
+        self._barriers: dict[bytes, OrderedDict[Ticket, None]] = {}
+        self._broken_at = 0
+        self.size_bytes = 0
+        """The size of all tickets."""
 
     def is_current(self, token: int) -> bool:
         """Return True if a grant is in force. A broken one is, until its holder has stopped."""
@@ -268,7 +282,7 @@ class LockTable:
             self._barriers.setdefault(name, OrderedDict())[ticket] = None
             return
         if (queue := self.queues.get(name)) is None:
-            queue = self.queues[name] = LockQueue(ticket.permits)
+            queue = self.queues[name] = new_block(LockQueue(ticket.permits))
             insort(self.names, name)
         (queue.holders if ticket.token else queue.waiters)[ticket] = None
         if ticket.token:
@@ -313,22 +327,7 @@ class LockTable:
         return iter([msgpack.encode(rows[start : start + ROWS_PER_RECORD]) for start in starts])
 
     def load(self, rows: Iterable[Row]) -> None:
-        """Replace the state with the rows of a snapshot."""
-        self.counters = Counters()
-        self.tickets: dict[Key, Ticket] = {}
-        """All tickets, in the order in which they joined their queues."""
-        self.passed: OrderedDict[Key, None] = OrderedDict()
-        """They outlive their leases, or a party that was partitioned would arrive twice."""
-        self.accounts: dict[int, Account] = {}
-        self.queues: dict[bytes, LockQueue] = {}
-        self.names: list[bytes] = []
-        """The keys of `queues`, sorted."""
-        self._grants: dict[int, int] = {}
-        """The lease of each holder, by fencing token."""
-        self._barriers: dict[bytes, OrderedDict[Ticket, None]] = {}
-        self._broken_at = 0
-        self.size_bytes = 0
-        """The size of all tickets."""
+        """Add the next rows of a snapshot to a new table."""
         for row in rows:
             if isinstance(row, Ticket):
                 self._add(row)

@@ -3,9 +3,11 @@
 A running object is about 6 KiB in 50 containers, even if it is empty. Small ones are
 therefore *packed* once others have taken their place in a cache: each is then one `bytes` object
 with its snapshot records, which the garbage collector ignores and a snapshot only copies. Each
-member packs as it sees fit, so no command may depend on it.
+member packs as it sees fit, so no command may depend on it. The objects that cannot be packed are
+hidden from the collector instead.
 """
 
+import gc
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator, MutableMapping
 from itertools import chain, islice, takewhile, zip_longest
@@ -20,6 +22,7 @@ from unisono._base.errors import UsageError, WireError
 from unisono._base.limits import KIB
 from unisono.replication.protocol.storage import LastInChunk
 from unisono.store import limits
+from unisono.store.state import heap
 from unisono.store.state.collection_types import CounterState, SetState
 from unisono.store.state.commands import ImageLoader, ObjectState
 from unisono.store.state.dictionary import DictState
@@ -27,7 +30,7 @@ from unisono.store.state.job_indexes import JobCounts
 from unisono.store.state.job_queue import QueueState
 from unisono.store.state.leases import LeaseTable
 from unisono.store.state.store_clock import Schedule, StoreClock, plan_visit
-from unisono.store.state.tables import SortedList
+from unisono.store.state.tables import UNSET, SortedList
 
 BUILTIN_TYPES: Final[dict[str, type[ObjectState]]] = {
     cls.kind: cls for cls in (CounterState, DictState, QueueState, SetState)
@@ -107,7 +110,7 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
     """
 
     def __init__(self, leases: LeaseTable) -> None:
-        self.running: dict[bytes, CatalogObject] = {}
+        self.running: dict[bytes, CatalogObject] = heap.Directory()
         """The objects that are not packed. They include all that have their own clock."""
         self.names = SortedList()
         self.queues = QueueIndex()
@@ -241,7 +244,8 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
         self.clock.check_invariants({n: x.schedule for n, x in heads.items() if x.schedule})
         for target in self.running.values():
             if (schedule := target.schedule) and (timers := target.state.timers):
-                assert schedule == plan_visit(timers, schedule.offset_ms), "a timer would be late"
+                is_exact = schedule == plan_visit(timers, schedule.offset_ms)
+                assert is_exact or schedule.serial != UNSET, "a timer would be late"
             assert target.row.charged_bytes == target.measure(), "the quota would miss a change"
             if type(target.state) is QueueState:
                 assert target.row.jobs == target.state.summarize(), "monitoring would miss a change"
@@ -261,6 +265,13 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
             oldest, _ = self._cache.popitem(last=False)
             if self.running[oldest].is_packable:
                 self._packed[oldest] = _pack([*snapshot_object(self.running.pop(oldest))])
+            else:
+                self.hide(self.running[oldest])
+
+    def hide(self, target: CatalogObject) -> None:
+        """Spare a full garbage collection the visit, which takes a second for 50,000 objects."""
+        if gc.is_tracked(target):
+            heap.hide(target, (self._leases, self.clock))
 
     def _unpack(self, name: bytes) -> CatalogObject:
         first, *image = _decode_packed(self._packed[name])
@@ -483,9 +494,11 @@ class ObjectLoader:
     def _end_object(self) -> None:
         if self._head is not None and self._packed:
             self._table.add_packed(self._head, self._packed)
-        elif self._head is not None and self._head.schedule is None:
-            if timers := self._table.running[self._head.row.name].state.timers:
-                timers.has_own_clock = timers.count > 0
+        elif self._head is not None:
+            target = self._table.running[self._head.row.name]
+            if timers := target.state.timers:
+                timers.has_own_clock = timers.count > 0 and target.schedule is None
+            self._table.hide(target)
         self._head, self._packed, self._loader = None, [], None
 
     def finish(self) -> ObjectTable:

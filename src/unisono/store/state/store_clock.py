@@ -25,7 +25,10 @@ class Schedule(Struct, frozen=True, array_like=True, gc=False):
     offset_ms: int
     """How far the object's clock is ahead of the store's."""
     serial: int
-    """The lowest serial number of its unstarted timers, or UNSET."""
+    """The lowest serial number of its unstarted timers, or UNSET.
+
+    If it is set, a visit will follow, so commands leave the schedule as it is until then.
+    """
     due_ms: int
     """The store's time at which it has a timer to handle, or UNSET."""
 

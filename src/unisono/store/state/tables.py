@@ -253,13 +253,14 @@ class Table(Collection, Mapping[K, bytes]):
     # -- pages -------------------------------------------------------------------------------------
 
     def _new_page(self, entries: list[bytes], cells: Cells) -> _Leaf:
-        return _Leaf(new_block(entries), cells, sum(map(len, entries)), self._epoch)
+        return _Leaf(new_block(entries), new_block(cells), sum(map(len, entries)), self._epoch)
 
     def _open_page(self, number: int) -> _Leaf:
         """Return a page that may be changed, because no image has it."""
         page = self._pages[number]
         if page.epoch != self._epoch:
-            page = _Leaf(new_block(page.entries[:]), page.cells[:], page.size_bytes, self._epoch)
+            entries, cells = new_block(page.entries[:]), new_block(page.cells[:])
+            page = _Leaf(entries, cells, page.size_bytes, self._epoch)
             self._pages[number] = page
         return page
 
