@@ -253,6 +253,21 @@ async def test_only_large_stored_response_is_confirmed_by_itself(cluster: AisClu
         assert await count_unconfirmed() == 0
 
 
+@simulated(nodes=3)
+async def test_only_a_daemon_without_clients_is_served_in_batches(cluster: AisCluster) -> None:
+    def is_idle(node: int) -> bool:
+        driver = replica(cluster, node).driver
+        assert driver
+        assert driver.core.view
+        return not driver.core.view.busy_ticks
+
+    async with tables(cluster):
+        for _ in range(10):
+            await asyncio.sleep(0.1)
+            await until(lambda: is_idle(3))
+            assert not is_idle(2)
+
+
 @simulated(nodes=2)
 async def test_named_lock_is_released_and_closed_in_one_entry(cluster: AisCluster) -> None:
     async with ais.connect(cluster.user("alice")) as session:

@@ -329,6 +329,7 @@ class SharedState:
             needs_ring_quorum=True,
         )
         driver.on_status, self._group = self._on_status, group
+        driver.core.is_watched = lambda: bool(self._accounts)  # otherwise it is served in batches
         seconds = await host.read_failure_detection_seconds() or FAILURE_DETECTION_SECONDS
         # Within this time, a working ring delivers a message despite a failure.
         stall_timeout = self.leases.stall_timeout = default_lease(seconds)
