@@ -42,6 +42,7 @@ from kombu.utils.encoding import bytes_to_str, str_to_bytes
 from unisono import blocking
 from unisono._base.version import VERSION
 from unisono.contrib._celery.claims import Claim
+from unisono.contrib._celery.groups import Message, try_deferring
 from unisono.contrib._celery.store import CeleryStore, is_in_worker, persist, persist_in_worker
 from unisono.contrib._chunks import CHUNK_BYTES, is_reference
 from unisono.store.client.sync.primitives import Event
@@ -230,7 +231,11 @@ class KombuChannel(virtual.Channel):
             for queue in self._route(exchange, routing_key) if exchange else [routing_key]:
                 if queue == SUBSCRIBERS:
                     persist_in_worker(partial(broadcast, self._store, exchange, routing_key, data))
-                else:
+                elif not try_deferring(
+                    self._store.cluster,
+                    Message(self._store.open_queue(queue), data, priority),
+                    is_in_group=bool((message.get("headers") or {}).get("group")),
+                ):
                     persist_in_worker(partial(self._enqueue, queue, data, priority))
         except blocking.QuotaExceeded as error:
             raise OperationalError(str(error)) from error
