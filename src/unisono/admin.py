@@ -1,9 +1,11 @@
 """Functions on data directories and backups, and the results of `Cluster.admin`."""
 
 from unisono.replication.status import StoreCondition, StoreMember, StoreStatus, StoreWait
+from unisono.store.client.import_progress import ImportReport
 from unisono.store.server.admin.offline import (
     StoreReport,
     backup_store,
+    export_objects,
     force_new_cluster,
     inspect_store,
     read_object,
@@ -14,6 +16,7 @@ from unisono.store.state.catalog import ObjectInfo
 from unisono.store.wire.payloads import LockHolder, LockInfo
 
 __all__ = [
+    "ImportReport",
     "LockHolder",
     "LockInfo",
     "MemoryQuota",
@@ -24,6 +27,7 @@ __all__ = [
     "StoreStatus",
     "StoreWait",
     "backup_store",
+    "export_objects",
     "force_new_cluster",
     "inspect_store",
     "read_object",

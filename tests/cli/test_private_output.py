@@ -21,6 +21,8 @@ COMMANDS = {
     "data get sessions --json --url {url}": SECRET,
     "data watch sessions --after {before} --count 1 --url {url}": SECRET,
     "data dead-letters list jobs --url {url}": SECRET,
+    "data jobs list jobs --url {url}": SECRET,
+    "data export sessions --url {url}": SECRET,
     "auth credentials web --key-file {key} --output -": "PRIVATE KEY",
 }
 

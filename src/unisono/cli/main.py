@@ -32,7 +32,7 @@ COMMANDS: Final[dict[str, Command]] = {
     "member": Command(
         "store objects and locks, and serve clients", "unisono.store.commands.member.command"
     ),
-    "data": Command("use the keys of a Dict and the failed jobs of a Queue"),
+    "data": Command("use keys and jobs, and export or import objects"),
     "data get": Command("print keys of a replicated Dict", "unisono.store.commands.data.get"),
     "data set": Command("set a key of a replicated Dict", "unisono.store.commands.data.set"),
     "data delete": Command(
@@ -41,9 +41,12 @@ COMMANDS: Final[dict[str, Command]] = {
     "data watch": Command(
         "print the changes of a replicated Dict", "unisono.store.commands.data.watch"
     ),
+    "data jobs": Command("list, cancel or take back jobs", "unisono.store.commands.data.jobs"),
     "data dead-letters": Command(
         "list, retry or purge failed jobs", "unisono.store.commands.data.dead_letters"
     ),
+    "data export": Command("write objects as JSON Lines", "unisono.cli.data_export"),
+    "data import": Command("read an export into the store", "unisono.cli.data_import"),
     "lock": Command("run a command on one node at a time", "unisono.store.commands.lock.command"),
     "group": Command("send and receive ordered messages"),
     "group send": Command("send messages to a group", "unisono.engine.commands.group_send"),

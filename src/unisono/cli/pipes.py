@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Iterable
+from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import BinaryIO
 
@@ -23,9 +24,18 @@ def open_input() -> BinaryIO:
 
 def write_output(parts: Iterable[bytes]) -> int:
     """Write to standard output, and return the size. Raises UsageError for a terminal."""
+    with _open_standard_output() as stream:
+        return sum(map(stream.write, parts))
+
+
+def open_output(file: Path) -> AbstractContextManager[Path | BinaryIO]:
+    """Provide standard output if `file` stands for it, as in `write_output`, or else `file`."""
+    return _open_standard_output() if is_pipe(file) else nullcontext(file)
+
+
+def _open_standard_output() -> BinaryIO:
     if sys.stdout is None or sys.stdout.isatty():
         raise UsageError("standard output must be a pipe or a file: redirect it, and do not use -t")
     make_output_private()
     # With PYTHONUNBUFFERED, `sys.stdout.buffer` may write only part of the data.
-    with open(sys.stdout.fileno(), "wb", closefd=False) as stream:
-        return sum(map(stream.write, parts))
+    return open(sys.stdout.fileno(), "wb", closefd=False)

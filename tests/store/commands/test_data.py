@@ -2,6 +2,7 @@
 
 import io
 import json
+import os
 import shlex
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
@@ -16,13 +17,16 @@ from tests.rigs.processes.members import Member, member
 from tests.store.support.odd_values import ODD_VALUES
 from unisono import blocking
 from unisono.blocking import Dict
+from unisono.cli import data_export, data_import
 from unisono.store.commands.data import dead_letters, delete, get, watch
+from unisono.store.commands.data import jobs as job_command
 from unisono.store.commands.data import set as set_key
 from unisono.store.commands.member import ready
 
 Run: TypeAlias = Callable[[str], tuple[int, str]]
 COMMANDS = {"get": get, "set": set_key, "delete": delete, "watch": watch, "ready": ready}
-COMMANDS["dead-letters"] = dead_letters
+COMMANDS |= {"dead-letters": dead_letters, "jobs": job_command}
+COMMANDS |= {"export": data_export, "import": data_import}
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "how-to" / "deploy-the-store.md"
 
 
@@ -149,6 +153,9 @@ def test_reading_creates_no_dict(run: Run) -> None:
         ("delete know a", 1, "there is no Dict 'know'"),
         ("delete known a", 1, "'known' has no key 'a'"),
         ("dead-letters purge know", 1, "there is no Queue 'know'"),
+        ("jobs list know", 1, "there is no Queue 'know'"),
+        ("jobs get know 1", 1, "there is no Queue 'know'"),
+        ("export know --output /dev/null", 1, "there is no object named 'know'"),
         ("dead-letters list know", 1, "there is no Queue 'know'"),
         ("dead-letters retry know 1", 1, "there is no Queue 'know'"),
     ],
@@ -168,6 +175,8 @@ def test_watch_finishes_the_last_revision(run: Run) -> None:
     run("set pair end 0")
     lines = run("watch pair --after 0 --count 1")[1].splitlines()
     assert [line.split()[2] for line in lines] == ["host", "port"]
+    resumed = run(f"watch pair --after {lines[0].split()[0]} --count 1")[1]
+    assert resumed.splitlines() == lines[1:]
 
 
 @pytest.mark.long
@@ -211,3 +220,47 @@ def test_dead_letters_are_listed_retried_and_purged(run: Run, running: Member) -
         assert json.loads(run("dead-letters list mail --json")[1])["id"] == second
         assert json.loads(run("dead-letters purge mail --json")[1]) == {"purged": 1}
         assert (jobs.count(), [*jobs.failed()]) == (2, [])
+
+
+def test_jobs_are_listed_shown_taken_back_and_cancelled(run: Run, running: Member) -> None:
+    with blocking.connect(running.address, timeout=60) as cluster:
+        jobs = cluster.open("work", blocking.Queue)
+        stuck, waiting = jobs.put("a", key="first").id, jobs.put({"b": 1}, key=7, delay=600).id
+        jobs.take()
+        shown = json.loads(run("jobs get work --key first --json")[1])
+        assert (shown["id"], shown["state"], shown["holder"]["pid"]) == (
+            stuck,
+            "reserved",
+            os.getpid(),
+        )
+        assert datetime.fromisoformat(shown["started_at"]) >= datetime.fromisoformat(
+            shown["created_at"]
+        )
+        assert f"(pid {os.getpid()})\n" in run(f"jobs get work {stuck}")[1]
+        line = f'{waiting}\tdelayed\t0\t7\t-\t-\t-\t{{"b": 1}}\n'
+        assert run("jobs list work --state delayed") == (0, line)
+        assert run(f"jobs take-back work {waiting}") == (1, "")
+        assert run(f"jobs take-back work {stuck} --json") == (0, '{"taken_back": true}\n')
+        assert run("jobs cancel work --key 7") == (1, "")
+        assert run("jobs cancel work --json-key 7") == (0, "")
+        assert json.loads(run("jobs list work --json")[1])["state"] == "ready"
+    with pytest.raises(SystemExit, match="2"):
+        run("jobs cancel work")
+
+
+def test_import_says_what_it_would_overwrite(run: Run, tmp_path: Path) -> None:
+    file = tmp_path / "export.jsonl"
+    for line in "set copy/a x 1", "set copy/b y 1", "set copz y 1":
+        run(line)
+    assert run(f"export copy/ --prefix --output {file} --json") == (0, '{"records": 2}\n')
+    assert file.stat().st_mode & 0o777 == 0o600
+    run("delete copy/a x")
+    run("set copy/b y 2")
+    status, output = run(f"import {file}")
+    assert (status, output.splitlines()[-1]) == (1, "  line 3: key 'y' of Dict 'copy/b'")
+    status, output = run(f"import {file} --overwrite --dry-run --json")
+    assert (status, json.loads(output)["is_applied"], run("get copy/a x")[0]) == (0, False, 1)
+    status, output = run(f"import {file} --overwrite --json")
+    assert (status, json.loads(output)["new"], run("get copy/b y")[1]) == (0, 1, "1\n")
+    file.write_text("{}")
+    assert run(f"import {file}") == (2, "")

@@ -12,8 +12,8 @@ import json
 import os
 import sys
 from argparse import Namespace
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, nullcontext, suppress
+from collections.abc import Callable, Sequence
+from contextlib import nullcontext, suppress
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
@@ -38,6 +38,7 @@ from unisono.cli.admin.requests import download, has_member, reach_member, reque
 from unisono.cli.doctor.store_rules import format_wait
 from unisono.cli.main import list_commands
 from unisono.cli.pipes import is_pipe, open_input, write_output
+from unisono.cli.progress import progress_bar
 from unisono.replication.admin import NO_OBJECTS
 from unisono.replication.status import StoreCondition, StoreStatus
 from unisono.replication.storage import maintenance
@@ -595,20 +596,6 @@ def confirm(warning: str, *, is_confirmed: bool) -> None:
         if sys.stdin.readline().strip() == "yes":
             return
     raise UsageError('not confirmed: the answer was not "yes"')
-
-
-@contextmanager
-def progress_bar(label: str) -> Iterator[Callable[[int, int], None] | None]:
-    """Yield a `progress(done, total)` callback, or None if standard error is not a terminal."""
-    if not sys.stderr.isatty():
-        yield None
-        return
-    from rich.console import Console
-    from rich.progress import Progress
-
-    with Progress(console=Console(stderr=True), transient=True, redirect_stdout=False) as bar:
-        task = bar.add_task(label, total=None)
-        yield lambda done, total: bar.update(task, completed=done, total=total or None)
 
 
 def format_status(status: StoreStatus, *, is_live: bool) -> list[str]:

@@ -1,7 +1,7 @@
 """The backup format: a sequence of typed frames under one running checksum."""
 
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from enum import IntEnum
 from pathlib import Path
 from struct import Struct as Layout
@@ -87,8 +87,12 @@ def _encode(log: NamedLog) -> Iterator[tuple[_Kind, bytes]]:
     yield _Kind.END, b""
 
 
-def read_backup(file: BinaryIO, path: Path, progress: Progress) -> NamedLog:
+def read_backup(
+    file: BinaryIO, path: Path, progress: Progress, take: Callable[[bytes], None] | None = None
+) -> NamedLog:
     """Return the log in a backup, which may be a pipe. `path` is its name in messages.
+
+    If `take` is given, it gets the chunks of the snapshot instead, as they are read.
 
     Raises:
         StorageError: Unless the backup is complete and intact.
@@ -104,7 +108,7 @@ def read_backup(file: BinaryIO, path: Path, progress: Progress) -> NamedLog:
                 refuse_other_level(metadata, path)
                 log = NamedLog(name, Contents(metadata, snapshot, chunks, entries))
             elif kind == _Kind.CHUNK:
-                chunks.append(payload)
+                (take or chunks.append)(payload)
             elif kind == _Kind.ENTRIES:
                 entries += decode_entries(payload)
             else:

@@ -35,25 +35,43 @@ class Entry(NamedTuple, Generic[K, V]):
     """An estimate of the seconds until it expires, or None if it has no TTL of its own."""
 
 
-class KeyEvent(NamedTuple, Generic[K, V]):
-    """A change of one key, as yielded by `Dict.watch`.
+class _EventFields(NamedTuple, Generic[K, V]):
+    kind: Literal["put", "delete", "expire"]
+    key: K
+    value: V | None
+    revision: int
+
+
+class KeyEvent(_EventFields[K, V]):
+    """A change of one key, as yielded by `Dict.watch`. It is a named tuple of four fields.
+
+    Attributes:
+        kind: `put`, `delete` or `expire`. An eviction counts as a deletion, and the end of a lease
+            as expiry.
+        key: The key.
+        value: The new value, or None if the key is gone.
+        revision: The revision of the change. All events of a transaction have the same one, so
+            resume a watch from `cursor` instead.
 
     Example:
         >>> stock = await cluster.open("stock", unisono.Dict)
         >>> events = await stock.watch()
-        >>> revision = await stock.set("apples", 3)
-        >>> await anext(events)
+        >>> await stock.update({"apples": 3, "pears": 1})
+        >>> (event := await anext(events))
         KeyEvent(kind='put', key='apples', value=3, revision=...)
+        >>> (await anext(stock.watch(after=event.cursor))).key
+        'pears'
     """
 
-    kind: Literal["put", "delete", "expire"]
-    """What has happened. An eviction counts as a deletion, and the end of a lease as expiry."""
-    key: K
-    """The key."""
-    value: V | None
-    """The new value, or None if the key is gone."""
-    revision: int
-    """The revision of the change. All events of a transaction have the same one."""
+    _cursor = ""
+
+    @property
+    def cursor(self) -> str:
+        """What to pass as `after` to continue with the next event, also of the same transaction.
+
+        It is short and safe in a URL or a header, such as the ID of a server-sent event.
+        """
+        return self._cursor or str(self.revision)
 
 
 class AnyLease(Protocol):

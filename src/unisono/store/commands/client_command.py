@@ -189,11 +189,20 @@ def run_client(
     name: str, options: argparse.Namespace, work: Callable[[Call], Awaitable[int]]
 ) -> int:
     """Connect, run `work` within the timeout, and return its exit status or that of an error."""
-    try:
+
+    def run() -> int:
         with _silence_library():
             options.timeout = find_url(options).choose_timeout(options.timeout)
             client = connect(options, timeout=options.timeout)
             return asyncio.run(_run(client, options.timeout, work))
+
+    return report_errors(name, options, run)
+
+
+def report_errors(name: str, options: argparse.Namespace, run: Callable[[], int]) -> int:
+    """Return the exit status of `run`, or print its error and return the status for that."""
+    try:
+        return run()
     except UnisonoError as error:
         report_error(name, printable(str(error)), as_json=options.json)
         if isinstance(error, Unavailable | ConnectionLost):

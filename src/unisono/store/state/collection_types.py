@@ -1,13 +1,14 @@
 """The state machines of `Set` and `Counter`."""
 
 from itertools import accumulate
-from typing import Final
+from typing import Any, Final
 
 from unisono._base.errors import UsageError
-from unisono.store.state.commands import ObjectState, command, query
+from unisono.store.state.commands import ObjectState, clock_query, command, query
 from unisono.store.state.leases import LeaseTable
 from unisono.store.state.tables import KeyTable
-from unisono.store.wire.calls import CounterCalls, ScanPage, SetCalls, as_row
+from unisono.store.wire.calls import Columns, CounterCalls, DumpPage, ScanPage, SetCalls, as_row
+from unisono.store.wire.import_rows import DIFFERENT, NEW, SAME, read_rows, select_rows
 from unisono.store.wire.keys import (
     StoredKey,
     check_prefix,
@@ -69,6 +70,22 @@ class SetState(ObjectState):
         """Remove all elements."""
         self._items = KeyTable(self._journal)
 
+    @clock_query(SetCalls.dump)
+    def dump(self, _clock_ms: float, start: Any) -> DumpPage:
+        """Return a page of elements."""
+        found, following, _ = self.scan("", start or "")
+        return as_row(([[each] for each in found], following, len(self._items), {}))
+
+    @query(SetCalls.compare)
+    def compare(self, columns: Columns) -> bytes:
+        """Return whether each element is new."""
+        return bytes(SAME if self.contains(x) else NEW for (x,) in read_rows(columns, tuple[Any]))
+
+    @command(SetCalls.restore)
+    def restore(self, columns: Columns, _policy: str) -> bytes:
+        """Add elements, and return as `compare` does."""
+        return bytes(NEW if self.add(x) else SAME for (x,) in read_rows(columns, tuple[Any]))
+
     def export(self) -> list[object]:
         """Return the elements as plain values. One that is malformed remains encoded."""
         return [*map(decode_key_for_display, self._items)]
@@ -115,6 +132,28 @@ class CounterState(ObjectState):
             UsageError: If `amount` is not an int, or its magnitude exceeds 2**256.
         """
         return self._add_all([amount])[0]
+
+    @clock_query(CounterCalls.dump)
+    def dump(self, _clock_ms: float, _start: Any) -> DumpPage:
+        """Return the value as the only row."""
+        return as_row(([[self._value]], None, 1, {}))
+
+    @query(CounterCalls.compare)
+    def compare(self, columns: Columns) -> bytes:
+        """Compare the only row with the value. A counter at 0 has nothing to overwrite."""
+        rows = read_rows(columns, tuple[int])
+        if len(rows) != 1 or abs(rows[0][0]) > AMOUNT_MAX**2:
+            raise UsageError("the value must be one int between -2**512 and 2**512")
+        return bytes([SAME if rows[0][0] == self._value else DIFFERENT if self._value else NEW])
+
+    @command(CounterCalls.restore)
+    def restore(self, columns: Columns, policy: str) -> bytes:
+        """Set the value if `policy` allows that, and return as `compare` does."""
+        verdicts = self.compare(columns)
+        for value in select_rows(columns[0], verdicts, policy):
+            self._require_room(self._context.creation_bytes)
+            self._value = value
+        return verdicts
 
     def export(self) -> int:
         """Return the value."""

@@ -23,7 +23,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate, filterfalse, groupby, islice, takewhile
 from struct import Struct
-from typing import Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from unisono._base.errors import Compacted, QuotaExceeded, UsageError, WireError
 from unisono.store.limits import (
@@ -43,8 +43,10 @@ from unisono.store.state.tables import UNSET, KeyTable, NumberTable
 from unisono.store.state.timers import DUE, SERIAL, TIMER_COLUMNS, Timer, Timers
 from unisono.store.state.tracked_values import Collection, Journal, Tracked
 from unisono.store.wire.calls import (
+    Columns,
     Deleted,
     DictCalls,
+    DumpPage,
     EventKind,
     Expiry,
     KeyRow,
@@ -52,6 +54,7 @@ from unisono.store.wire.calls import (
     ScanPage,
     as_row,
 )
+from unisono.store.wire.import_rows import DIFFERENT, NEW, SAME, KeyImport, read_rows, select_rows
 from unisono.store.wire.keys import (
     HEADER,
     NO_EXPIRY,
@@ -705,6 +708,48 @@ class DictState(ObjectState):
             victims.append(key := next(candidates))
             size -= self._items.measure_stored(key)
         return victims
+
+    # -- exports and imports -----------------------------------------------------------------------
+
+    @clock_query(DictCalls.dump)
+    def dump(self, clock_ms: float, start: Any) -> DumpPage:
+        """Return keys, values, TTLs and leases. A key on a lease has that lease's length as TTL."""
+        found, following, _ = self.scan(clock_ms, "", start or "")
+        rows = []
+        for key, record, seconds in found:
+            if not (number := HEADER.unpack_from(record)[2]):
+                rows.append([key, record[HEADER.size :], seconds, 0])
+            elif lease := self.leases.table.find(number):
+                rows.append([key, record[HEADER.size :], lease.seconds, number])
+        limits = {"keys_max": self._keys_max, "bytes_max": self._bytes_max}
+        limits = {
+            x: y for x, y in (limits | {"evict": self._evicts or None}).items() if y is not None
+        }
+        return as_row((rows, following, len(self._items), limits))
+
+    @query(DictCalls.compare)
+    def compare(self, columns: Columns) -> bytes:
+        """Compare keys by their values, and by whether they expire."""
+        return bytes(map(self._compare_row, read_rows(columns, KeyImport)))
+
+    def _compare_row(self, row: KeyImport) -> int:
+        validate_key(row.key)
+        if (value := self._items.read(row.key, _VALUE_START)) is None:
+            return NEW
+        expires = self._items.read_cells(row.key)[_LEASE] != UNSET  # a TTL has the same column
+        return SAME if value == row.value and expires == (row.ttl_ms is not None) else DIFFERENT
+
+    @command(DictCalls.restore)
+    def restore(self, columns: Columns, policy: str) -> bytes:
+        """Write the keys that `policy` selects in one revision, and return as `compare` does."""
+        verdicts = bytes(map(self._compare_row, rows := read_rows(columns, KeyImport)))
+        rows, expiries = select_rows(rows, verdicts, policy), dict[StoredKey, Expiry]()
+        for key, _, ttl_ms in rows:
+            if ttl_ms is not None or DIFFERENT in verdicts:
+                expiries[key] = NO_EXPIRY if ttl_ms is None else ttl_ms, None
+        self._charge_keys(len(verdicts), len(expiries))
+        self._commit({key: value for key, value, _ in rows}, expiries)
+        return verdicts
 
     # -- the catalog's view ------------------------------------------------------------------------
 

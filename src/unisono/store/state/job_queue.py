@@ -18,12 +18,12 @@ back, so each command validates its arguments before it changes anything.
 from collections.abc import Callable
 from functools import partial
 from heapq import nsmallest
-from itertools import chain, islice, takewhile
+from itertools import chain, groupby, islice, takewhile
 from typing import Any, Final
 
 from unisono._base.errors import QuotaExceeded, UsageError
 from unisono.store import limits
-from unisono.store.state.commands import command
+from unisono.store.state.commands import clock_query, command, query
 from unisono.store.state.job_rows import (
     BLOCKED,
     DELAYED,
@@ -41,7 +41,16 @@ from unisono.store.state.job_rows import (
 from unisono.store.state.job_table import JOB_OVERHEAD_BYTES, JobTable
 from unisono.store.state.tables import NUMBER_BYTES, KeyTable
 from unisono.store.state.timers import Timer
-from unisono.store.wire.calls import JobRow, QueueCalls, as_row
+from unisono.store.wire.calls import Columns, DumpPage, JobRow, QueueCalls, as_row
+from unisono.store.wire.import_rows import (
+    DIFFERENT,
+    MARKS_BYTES_MAX,
+    NEW,
+    SAME,
+    JobImport,
+    read_rows,
+    select_rows,
+)
 from unisono.store.wire.keys import StoredKey, validate_key, validate_number, validate_ttl
 
 _ERROR_BYTES_AT_QUOTA: Final = 40
@@ -76,6 +85,8 @@ class QueueState(JobTable):
     """A `Queue` as the members see it."""
 
     __slots__ = ()
+    import_marks = b""
+    """What `client.import_progress` keeps here. It enters the image with the first import."""
 
     # -- producers ---------------------------------------------------------------------------------
 
@@ -321,6 +332,85 @@ class QueueState(JobTable):
         for job in jobs:
             self._move(job, self._row(job), None)
         return as_row((len(jobs), last if has_more else None))
+
+    # -- exports and imports -----------------------------------------------------------------------
+
+    @clock_query(QueueCalls.dump)
+    def dump(self, clock_ms: float, start: Any) -> DumpPage:
+        """Return the records of some jobs, by ID."""
+        rows, following = self.list_page(clock_ms, start or 0, None)
+        given = {"jobs_max": self._jobs_max, "bytes_max": self._bytes_max}
+        given = {name: each for name, each in given.items() if each is not None}
+        return as_row((rows, following, len(self._rows), given))
+
+    @query(QueueCalls.imports)
+    def imports(self) -> tuple[bytes, int]:
+        """Return the marks of the latest imports, and the last ID."""
+        return as_row((self.import_marks, self.last_id))
+
+    @query(QueueCalls.compare)
+    def compare(self, columns: Columns) -> bytes:
+        """Compare each job with its original, if that is still here, and with its key's holder."""
+        return bytes(map(self._compare_job, read_rows(columns, JobImport)))
+
+    def _compare_job(self, job: JobImport) -> int:
+        if job.key is not None:
+            validate_key(job.key)
+        if job.interruptions > job.attempt:
+            raise UsageError("a job cannot have more interruptions than attempts")
+        if self._items.read(job.id) == job.value and self._row(job.id).created_at == job.created_at:
+            return SAME
+        if job.key is None or job.is_dead or not (line := self._list_holders(job.key)):
+            return NEW
+        return SAME if self._items[line[-1]] == job.value else DIFFERENT
+
+    @command(QueueCalls.restore)
+    def restore(self, columns: Columns, policy: str, old_marks: bytes, marks: bytes) -> bytes:
+        """Add the jobs that `policy` selects, move the marks, and return as `compare` does."""
+        verdicts = bytes(map(self._compare_job, jobs := read_rows(columns, JobImport)))
+        keys = [job.key for job in jobs if job.key is not None]
+        if type(marks) is not bytes or len(marks) > MARKS_BYTES_MAX or len({*keys}) < len(keys):
+            raise UsageError("the rows of the import are malformed")
+        # After a batch that has failed, or beside another run, jobs would be lost or added twice.
+        if old_marks != self.import_marks:
+            raise UsageError("another import has changed the queue, or it has been deleted")
+        if policy == "fail" and DIFFERENT in verdicts:
+            return verdicts
+        jobs = select_rows(jobs, verdicts, policy)
+        self._require_room(JOB_OVERHEAD_BYTES * len(jobs))
+        if jobs:
+            self.check_limits(len(jobs), sum(len(x.value) + len(x.key or "") for x in jobs))
+        for _, run in groupby(jobs, lambda job: (job.key, job[3:])):
+            self._restore_alike([*run])
+        vars(self)["import_marks"] = marks
+        return verdicts
+
+    def _restore_alike(self, jobs: list[JobImport]) -> None:
+        """Add one job with a key, or several without that differ only in their values."""
+        first, values = jobs[0], [job.value for job in jobs]
+        delay_ms = 0 if first.is_dead else first.delay_ms
+        options = delay_ms, first.attempts, first.backoff_ms, first.priority
+        if first.key is not None and not first.is_dead and first.key in self._key_holders:
+            self._enqueue_with_key(first.key, values[0], *options, is_limited=False, replaces=True)
+            return
+        new = self.plan(values, *options)
+        row = new._replace(
+            state=FAILED if first.is_dead else new.state,
+            attempt=first.attempt,
+            interruptions=first.interruptions,
+            crashes=first.crashes,
+            error=first.error[: limits.JOB_ERROR_BYTES_MAX],
+            created_at=first.created_at or new.created_at,
+            due_at=new.due_at if delay_ms and not first.attempt else first.due_at or new.due_at,
+            started_at=first.started_at,
+        )
+        job = self.add(values, row, delay_ms)[0]
+        if first.key is not None:
+            self._keys[job] = head = KeyTable.pack(first.key)
+            if first.is_dead:
+                self._reindex(self.indexes.add_dead, self.indexes.remove_dead, head, job)
+            else:
+                self._hold_key(job, first.key)
 
     # -- consumers ---------------------------------------------------------------------------------
 

@@ -36,8 +36,8 @@ BUILTIN_TYPES: Final[dict[str, type[ObjectState]]] = {
     cls.kind: cls for cls in (CounterState, DictState, QueueState, SetState)
 }
 # The first byte of an object's snapshot records.
-_OBJECT_TAG: Final = b"O"
-_IMAGE_TAG: Final = b"I"
+OBJECT_TAG: Final = b"O"
+IMAGE_TAG: Final = b"I"
 PACKED_OBJECTS_PER_CHUNK: Final = 256
 _RUNNING_COST: Final = 16
 """The number of packed objects that take about as long to save or load as a running one."""
@@ -98,7 +98,7 @@ class CatalogObject:
         return size <= limits.PACKED_BYTES_MAX and not (timers and timers.has_own_clock)
 
 
-_decode_object: Final = msgpack.Decoder(ObjectRecord).decode
+decode_object: Final = msgpack.Decoder(ObjectRecord).decode
 _decode_packed: Final = msgpack.Decoder(list[bytes]).decode
 
 
@@ -182,7 +182,7 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
         return self._peek_packed(name).row
 
     def _peek_packed(self, name: bytes) -> ObjectRecord:
-        return _decode_object(_decode_packed(self._packed[name])[0][1:])
+        return decode_object(_decode_packed(self._packed[name])[0][1:])
 
     # -- indexes -----------------------------------------------------------------------------------
 
@@ -275,7 +275,7 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
 
     def _unpack(self, name: bytes) -> CatalogObject:
         first, *image = _decode_packed(self._packed[name])
-        head = _decode_object(first[1:])
+        head = decode_object(first[1:])
         target = self.create(head.row)
         target.schedule = head.schedule
         loader = target.state.load()
@@ -414,8 +414,8 @@ def _list_matches(names: SortedList, prefixes: tuple[bytes, ...]) -> Iterator[by
 def snapshot_object(target: CatalogObject) -> Iterator[bytes]:
     """Return the records of an object as of this call."""
     row = replace(target.row, jobs=target.row.jobs.trim()) if target.row.jobs else target.row
-    head = _OBJECT_TAG + msgpack.encode((row, target.is_packable, *filter(None, [target.schedule])))
-    return chain([head], (_IMAGE_TAG + record for record in target.state.snapshot()))
+    head = OBJECT_TAG + msgpack.encode((row, target.is_packable, *filter(None, [target.schedule])))
+    return chain([head], (IMAGE_TAG + record for record in target.state.snapshot()))
 
 
 class _Image:
@@ -467,18 +467,18 @@ class ObjectLoader:
     def add(self, record: bytes) -> None:
         """Add the next record. Raises WireError or DecodeError if it is malformed."""
         tag = record[:1]
-        if tag == _OBJECT_TAG:
+        if tag == OBJECT_TAG:
             self._begin_object(record)
-        elif tag == _IMAGE_TAG and self._packed:
+        elif tag == IMAGE_TAG and self._packed:
             self._packed.append(record)
-        elif tag == _IMAGE_TAG and self._loader is not None:
+        elif tag == IMAGE_TAG and self._loader is not None:
             self._loader.add(record[1:])
         else:
             raise WireError(f"unexpected snapshot record of type {tag!r}")
 
     def _begin_object(self, record: bytes) -> None:
         self._end_object()
-        self._head = head = _decode_object(record[1:])
+        self._head = head = decode_object(record[1:])
         row = head.row
         if row.kind not in BUILTIN_TYPES:
             raise WireError(f"the snapshot has an object of the unknown type {row.kind!a}")

@@ -103,6 +103,11 @@ KeyChanges: TypeAlias = tuple[
 """The required revisions, the values to put, the new expiries, and the keys to delete."""
 Deleted: TypeAlias = tuple[int, tuple[str, int] | None]
 """The number of keys, and the `start` and `until` of the next step if there has to be one."""
+DumpPage: TypeAlias = tuple[list[Any], Any, int, dict[str, Any]]
+"""Some rows for an export, the start of the next page or None, the number of all rows, and the
+arguments of `set_limits` that are in force. The first page starts at None."""
+Columns: TypeAlias = list[list[Any]]
+"""The rows of an import. `compare` and `restore` return a verdict of `import_rows` for each."""
 
 
 class DictCalls:
@@ -143,6 +148,10 @@ class DictCalls:
     use: CommandType[tuple[dict[StoredKey, None]], None] = CommandType()
     expire: CommandType[tuple[StoredKey, int], bool] = CommandType()
 
+    dump: QueryType[tuple[Any], DumpPage] = QueryType(Need.READ, level=6, feature="an export")
+    compare: QueryType[tuple[Columns], bytes] = QueryType(Need.READ, level=6, feature="an import")
+    restore: CommandType[tuple[Columns, str], bytes] = CommandType(level=6)
+
 
 class SetCalls:
     """Implemented by `SetState`."""
@@ -156,6 +165,10 @@ class SetCalls:
     discard: CommandType[tuple[StoredKey], bool] = CommandType()
     clear: CommandType[tuple[()], None] = CommandType()
 
+    dump: QueryType[tuple[Any], DumpPage] = QueryType(Need.READ, level=6, feature="an export")
+    compare: QueryType[tuple[Columns], bytes] = QueryType(Need.READ, level=6, feature="an import")
+    restore: CommandType[tuple[Columns, str], bytes] = CommandType(level=6)
+
 
 class CounterCalls:
     """Implemented by `CounterState`."""
@@ -163,6 +176,10 @@ class CounterCalls:
     kind = "Counter"
     get: QueryType[tuple[()], int] = QueryType(Need.READ)
     add: CommandType[tuple[int], int] = CommandType()
+
+    dump: QueryType[tuple[Any], DumpPage] = QueryType(Need.READ, level=6, feature="an export")
+    compare: QueryType[tuple[Columns], bytes] = QueryType(Need.READ, level=6, feature="an import")
+    restore: CommandType[tuple[Columns, str], bytes] = CommandType(level=6)
 
 
 NewJob: TypeAlias = tuple[bytes, int, int, int, int]
@@ -264,6 +281,13 @@ class QueueCalls:
     fail: CommandType[tuple[int, bytes, bool], None] = CommandType()
     reschedule: CommandType[tuple[int, bytes, int | None], None] = CommandType(level=6)
     postpone: CommandType[tuple[int, bytes], None] = CommandType()
+
+    dump: QueryType[tuple[Any], DumpPage] = QueryType(Need.READ, level=6, feature="an export")
+    compare: QueryType[tuple[Columns], bytes] = QueryType(Need.READ, level=6, feature="an import")
+    imports: QueryType[tuple[()], tuple[bytes, int]] = QueryType(
+        Need.READ, level=6, feature="an import"
+    )
+    restore: CommandType[tuple[Columns, str, bytes, bytes], bytes] = CommandType(level=6)
 
 
 # The same commands without the arguments that have defaults, which keeps the log small.

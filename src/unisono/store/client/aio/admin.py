@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable, Iterable
 from contextlib import AbstractAsyncContextManager
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
 
 from msgspec import msgpack
 
@@ -24,6 +24,7 @@ from unisono._base.optional import describe_missing
 from unisono._os.callbacks import guard_observer
 from unisono.store.client.aio.locks import break_lock, list_locks
 from unisono.store.client.fences import seconds_left
+from unisono.store.client.remote.requests import encode_name
 from unisono.store.wire.addresses import UNIX
 from unisono.store.wire.calls import AdminCalls
 from unisono.store.wire.plain_values import decode_unchecked
@@ -35,9 +36,11 @@ if TYPE_CHECKING:
     from unisono.engine.values import GroupMember
     from unisono.replication.status import StoreStatus
     from unisono.store.client.aio.route import Route
+    from unisono.store.client.import_progress import ImportReport
     from unisono.store.server.admin.live import StoreAdmin
     from unisono.store.server.admin.overview import MemoryQuota, Overview
     from unisono.store.state.catalog import ObjectInfo
+    from unisono.store.wire.export_files import File
     from unisono.store.wire.payloads import LockInfo
 
 T = TypeVar("T")
@@ -394,14 +397,92 @@ class Admin:
         Raises:
             Unavailable: If there is no majority for that long.
         """
+        return await self._list_objects("", timeout, is_prefix=True)
+
+    async def _list_objects(
+        self, name: str, timeout: float | timedelta | None, *, is_prefix: bool
+    ) -> tuple[ObjectInfo, ...]:
         from unisono.store.state.catalog import ObjectPage
 
         found: list[ObjectInfo] = []
-        start: bytes | None = b""
-        while start is not None:
+        start: bytes | None
+        start = prefix = encode_name(name)
+        while start is not None and (start.startswith(prefix) if is_prefix else start == prefix):
             rows, start = await self._call("objects", (start,), timeout, ObjectPage)
-            found += rows
+            found += [x for x in rows if (x.name.startswith(name) if is_prefix else x.name == name)]
         return tuple(found)
+
+    async def export_objects(
+        self,
+        file: File,
+        name: str,
+        *,
+        prefix: bool = False,
+        progress: Callable[[int, int], None] | None = None,
+    ) -> int:
+        """Write an object as JSON Lines, with its TTLs, its limits and the states of its jobs.
+
+        This reads a page at a time, like `Dict.items`, so it is no snapshot. It needs only read
+        permission. `unisono.admin.export_objects` reads a backup instead.
+
+        Args:
+            file: A binary file, or a path. A file at that path is private to its owner, appears
+                only when it is complete, and replaces an earlier export.
+            name: The name of the object.
+            prefix: Whether to export all readable objects whose names start with `name`.
+            progress: Called with the work done and the total. Its exceptions are only logged.
+
+        Returns:
+            The number of records.
+
+        Raises:
+            Unavailable: If a page cannot be read in time.
+            UsageError: If there is no such object, or `file` exists and is not an export.
+            OSError: If `file` cannot be written.
+        """
+        from unisono.store.client.aio.transfer import export_objects
+        from unisono.store.wire.export_files import NothingToExport
+
+        session, progress = self._route.session, guard_observer("progress", progress, 2)
+        if not (objects := await self._list_objects(name, session.timeout, is_prefix=prefix)):
+            raise NothingToExport(name, is_prefix=prefix)
+        return await export_objects(session, objects, file, progress)
+
+    async def import_objects(
+        self,
+        file: File,
+        *,
+        on_conflict: Literal["fail", "overwrite", "keep"] = "fail",
+        dry_run: bool = False,
+        progress: Callable[[int, int], None] | None = None,
+    ) -> ImportReport:
+        """Write the records of an export into the store, and leave all else as it is.
+
+        The whole file is checked first, and then written in batches. If that is interrupted, repeat
+        the call: no job is added twice, even if it has been completed since. It needs only write
+        permission on the objects.
+
+        Args:
+            file: A path or a binary file. One that cannot seek is copied to a temporary file.
+            on_conflict: What to do if the store has other values for some records: change nothing
+                at all, overwrite them, or keep them and write the rest.
+            dry_run: Whether to only compare the file with the store.
+            progress: As in `export_objects`.
+
+        Returns:
+            How the records compared with what the store had.
+
+        Raises:
+            UsageError: If a line is invalid or in conflict. The message gives its number.
+            Unavailable: If the check runs out of time. Nothing has been changed.
+            CommitUnknown: If a write runs out of time.
+            QuotaExceeded: If the store or an object is full.
+            OSError: If `file` cannot be read.
+        """
+        from unisono.store.client.aio.transfer import import_objects
+
+        session, progress = self._route.session, guard_observer("progress", progress, 2)
+        return await import_objects(session, file, on_conflict, progress, is_dry_run=dry_run)
 
     async def quota(self, *, timeout: float | timedelta | None = TIMEOUT_SECONDS) -> MemoryQuota:
         """Return the memory that the objects occupy, and the cluster's limit for it.

@@ -53,6 +53,10 @@ class Event:
             del self._waiters[waiter]
 
 
+run_blocking: Final = asyncio.to_thread
+"""Calls a function that may block, such as one that reads a file, without holding up the loop."""
+
+
 def current_owner() -> object:
     """Return the calling task, if there is one."""
     return asyncio._get_running_loop() and asyncio.current_task()

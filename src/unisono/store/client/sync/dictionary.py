@@ -18,6 +18,7 @@ from collections import deque
 from collections.abc import Callable, ItemsView, Iterable, Iterator, Mapping, ValuesView
 from contextlib import suppress
 from datetime import timedelta
+from itertools import starmap
 from math import ceil, inf
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, Unpack, overload
@@ -36,6 +37,7 @@ from unisono._base.errors import (
 from unisono._base.text import show_value
 from unisono._os import forks
 from unisono.store.client import fences
+from unisono.store.client.cursors import add_cursors, read_cursor
 from unisono.store.client.decoder import Decoder
 from unisono.store.client.entries import AnyLease, Entry, KeyEvent, Put
 from unisono.store.client.fences import current_deadline
@@ -206,7 +208,7 @@ class Dict(Generic[K, V]):
         prefix: str = "",
         *,
         key: K | EllipsisType = ...,
-        after: int | None = None,
+        after: int | str | KeyEvent[K, V] | None = None,
         stop: StopFlag | None = None,
     ) -> KeyWatch[KeyEvent[K, V]]:
         """Return an iterator over the changes of one key, or of those that start with `prefix`.
@@ -218,14 +220,13 @@ class Dict(Generic[K, V]):
             prefix: Selects the same keys as in `items`.
             key: Selects only this key instead. It may have any type, and None is a key too. Below
                 format level 5, reading from the watch raises `UsageError`.
-            after: The last revision that the caller has seen, in any process. By default, the watch
-                starts between the earlier and the later writes of this connection. The blocking
-                call waits for that; with asyncio, awaiting the watch does.
+            after: The last event that the caller has seen, or its `cursor` from any process, or a
+                revision all of whose changes it has seen. By default, the watch starts between the
+                earlier and the later writes of this connection. The blocking call waits for that;
+                with asyncio, awaiting the watch does.
             stop: An event that ends the iteration, or the wait for the start, within 0.1 seconds.
                 Once the watch has started, no change is lost: `poll` and `revision` still work.
         """
-        if after is not None:
-            validate_number("after", after, 0)
         keys: Selection = check_prefix(prefix)
         if key is not ...:
             if prefix:
@@ -234,7 +235,8 @@ class Dict(Generic[K, V]):
                 )
             keys = OneKey(self._keys.encode_key(key))
             validate_key(keys.key)
-        watch = KeyWatch(self._session, self._name, keys, after, self._make_event)
+        position = None if after is None else read_cursor(after, keys)
+        watch = KeyWatch(self._session, self._name, keys, position, self._make_event)
         watch._stop = check_stop(stop)
         if IS_BLOCKING:
             with suppress(Stopped):
@@ -597,10 +599,13 @@ class Dict(Generic[K, V]):
         revision, created, lease = HEADER.unpack_from(row[1])
         return Entry(*self._make_item(row), revision, created, lease or None, row[2])
 
-    def _make_event(self, row: RawEvent) -> KeyEvent[K, V]:
+    def _make_event(self, row: RawEvent, cursor: str = "") -> KeyEvent[K, V]:
         kind, key, data, revision = row
         value = None if data is None else self._decoder.value(key, data)
-        return KeyEvent(kind, self._decoder.key(key), value, revision)
+        event: KeyEvent[K, V] = KeyEvent(kind, self._decoder.key(key), value, revision)
+        if cursor:
+            event._cursor = cursor
+        return event
 
 
 def has_ephemeral_keys(changes: KeyChanges) -> bool:
@@ -703,15 +708,15 @@ class KeyWatch(Generic[T]):
         session: Session,
         name: str,
         keys: Selection,
-        after: int | None,
-        convert: Callable[[RawEvent], T],
+        position: tuple[int, int] | None,
+        convert: Callable[[RawEvent, str], T],
     ) -> None:
         self._session = session
         self._name = name
         self._keys = keys
         self._convert = convert
-        self._position = None if after is None else (after, 0)
-        self._ready: deque[RawEvent] = deque()
+        self._position = position
+        self._ready: deque[tuple[RawEvent, str]] = deque()
         self._stop: StopFlag | None = None
 
     # -- reading -----------------------------------------------------------------------------------
@@ -723,7 +728,7 @@ class KeyWatch(Generic[T]):
         Pass it as `after` to resume, also in another process.
         """
         if self._ready:
-            return self._ready[0][3] - 1
+            return self._ready[0][0][3] - 1
         return None if self._position is None else self._position[0]
 
     def poll(self) -> list[T]:
@@ -740,7 +745,7 @@ class KeyWatch(Generic[T]):
                 pass
         events: list[T] = []
         try:
-            events += map(self._convert, self._ready)
+            events += starmap(self._convert, self._ready)
         except UsageError:
             del self._ready[len(events)]
             raise
@@ -754,7 +759,7 @@ class KeyWatch(Generic[T]):
         with suppress(Stopped):
             while self._stop is None or not self._stop.is_set():
                 if self._ready:
-                    return self._convert(self._ready.popleft())
+                    return self._convert(*self._ready.popleft())
                 self._fetch(waits=True, stop=self._stop)
         raise StopIteration
 
@@ -776,7 +781,7 @@ class KeyWatch(Generic[T]):
         if self._position is not position:
             return False
         self._position = after, skip
-        self._ready += events
+        self._ready += add_cursors(events, keys, position, after)
         return is_current
 
 

@@ -10,7 +10,7 @@ from unisono._base.errors import LeaseLost
 from unisono._os import native
 
 IS_BLOCKING: bool = True
-defer = operator.call
+defer = run_blocking = operator.call
 
 
 class Event:

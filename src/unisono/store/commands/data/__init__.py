@@ -1,1 +1,1 @@
-"""`unisono data`, which works with the keys of a `Dict` and the dead letters of a `Queue`."""
+"""`unisono data`, which works with the keys of a `Dict` and the jobs of a `Queue`."""

@@ -28,7 +28,7 @@ def parser() -> CommandParser:
     parser = common.create_parser(
         "data watch",
         "Print one line for each change of KEY in a replicated Dict: "
-        "the revision, the event (put, delete or expire), the key and a new value, "
+        "a cursor for --after, the event (put, delete or expire), the key and a new value, "
         "separated by tabs. Without KEY, watch all keys. The command fails if it has been without "
         "a majority for the time given by --timeout.",
         {
@@ -41,9 +41,8 @@ def parser() -> CommandParser:
     parser.add_argument("--prefix", action="store_true", help="watch all keys that start with KEY")
     parser.add_argument(
         "--after",
-        type=common.parse_revision,
-        metavar="N",
-        help="start with the changes after this revision (default: the current one)",
+        metavar="CURSOR",
+        help="start with the changes after this cursor or revision (default: the current one)",
     )
     parser.add_argument(
         "--count",
@@ -98,7 +97,7 @@ async def _limit_outages(call: Call, seconds: float) -> None:
 
 def _print_event(event: KeyEvent, *, as_json: bool) -> None:
     if as_json:
-        common.print_record(**event._asdict())
+        common.print_record(**event._asdict(), cursor=event.cursor)
     else:
         values = (event.key, event.value) if event.kind == "put" else (event.key,)
-        print(event.revision, event.kind, *map(common.format_value, values), sep="\t", flush=True)
+        print(event.cursor, event.kind, *map(common.format_value, values), sep="\t", flush=True)

@@ -2,23 +2,30 @@
 
 import os
 from collections.abc import Callable
+from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Any, Literal, TypeAlias, cast
+from tempfile import SpooledTemporaryFile
+from typing import Any, BinaryIO, Literal, TypeAlias, cast
 
 from unisono._base.conditions import Code, Condition
 from unisono._base.errors import StorageError, UsageError, WireError
-from unisono._base.limits import REPLICA_GROUP_PREFIX
+from unisono._base.limits import MIB, REPLICA_GROUP_PREFIX
 from unisono._os.callbacks import guard_observer
 from unisono.replication.admin import AIS_LOG_NAME, NO_OBJECTS
 from unisono.replication.levels import LEVELS
 from unisono.replication.protocol.executor import StateMachine
 from unisono.replication.protocol.planning import check_level
+from unisono.replication.protocol.storage import RecordAssembler, cut_into_chunks
 from unisono.replication.status import StoreMember, StoreStatus, report
 from unisono.replication.storage import maintenance
-from unisono.replication.storage.backup_file import NamedLog
+from unisono.replication.storage.backup_file import NamedLog, read_backup
+from unisono.replication.storage.records import storage_errors
 from unisono.store.state.catalog import Catalog, ObjectInfo
+from unisono.store.state.image_windows import ObjectDumper
+from unisono.store.state.object_table import IMAGE_TAG, OBJECT_TAG
+from unisono.store.wire.export_files import ExportFile, File, NothingToExport
 
 StrPath: TypeAlias = str | os.PathLike[str]
 Progress: TypeAlias = Callable[[int, int], None]
@@ -103,6 +110,77 @@ def read_object(path: StrPath, name: str, *, progress: Progress | None = None) -
     """
     progress = guard_observer("progress", progress, 2)
     return _replay(maintenance.read_log(Path(path), progress), progress).export(name)
+
+
+def export_objects(
+    path: StrPath, file: File, name: str, *, prefix: bool = False, progress: Progress | None = None
+) -> int:
+    """Write objects of a backup or a data directory as JSON Lines, like `Admin.export_objects`.
+
+    A backup from a running member is read in constant memory, and its largest selected object is
+    spooled to a temporary file. Any other source is replayed in memory, as in `read_object`.
+
+    Args:
+        path: The backup file or data directory.
+        file: The path of the export, or a binary file.
+        name: The name of the object.
+        prefix: Whether to export all objects whose names start with `name`.
+        progress: As in `inspect_store`.
+
+    Returns:
+        The number of records.
+
+    Raises:
+        StorageError: If the files at `path` are unreadable or damaged.
+        UsageError: If there is no such object, or `file` exists and is not an export.
+        OSError: If `file` cannot be written.
+    """
+    progress, wanted = guard_observer("progress", progress, 2), name.encode()
+    selects = (lambda each: each.startswith(wanted)) if prefix else wanted.__eq__
+    catalog, read_records = _open_snapshot(Path(path), progress)
+    with closing(ExportFile(file)) as target, SpooledTemporaryFile(MIB) as spool:
+        dumper = ObjectDumper(catalog, selects, target.write, cast("BinaryIO", spool))
+        read_records(dumper.add)
+        dumper.finish()
+        if not dumper.count:
+            raise NothingToExport(name, is_prefix=prefix)
+        target.finish()
+    return target.count
+
+
+def _open_snapshot(
+    path: Path, progress: Progress
+) -> tuple[Catalog, Callable[[Callable[[bytes], None]], object]]:
+    """Verify a log. Return its catalog, which may lack the objects, and a reader of its records."""
+    tables: list[bytes] = []
+
+    def read_file(take: Callable[[bytes], None]) -> NamedLog:
+        def split(chunk: bytes) -> None:
+            for record in assembler.feed(chunk):
+                take(record)
+
+        assembler = RecordAssembler()
+        with path.open("rb") as file:
+            return read_backup(file, path, progress, split)
+
+    def keep_tables(record: bytes) -> None:
+        if not record.startswith((OBJECT_TAG, IMAGE_TAG)):
+            tables.append(record)
+
+    def read_memory(take: Callable[[bytes], None]) -> None:
+        for record in catalog.objects.snapshot():
+            take(record)
+
+    if path.is_file():
+        with storage_errors("read", path):
+            log = read_file(
+                lambda x: None if x[:1] in (OBJECT_TAG, IMAGE_TAG) else tables.append(x)
+            )
+        if not log.contents.entries:
+            contents = log.contents._replace(chunks=cut_into_chunks(tables, MIB))
+            return _replay(log._replace(contents=contents), None), read_file
+    catalog = _replay(maintenance.read_log(path, progress), progress)
+    return catalog, read_memory
 
 
 def backup_store(data_dir: StrPath, path: StrPath, *, progress: Progress | None = None) -> None:

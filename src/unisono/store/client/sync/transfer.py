@@ -1,0 +1,205 @@
+# Generated from ../aio/transfer.py by tools/generate_blocking.py.
+"""Exports from a running store, and imports into one. `Admin` documents both.
+
+An import reads its file twice. The first pass checks every line and has the objects compare the
+rows with what they hold, so that a bad or conflicting file changes nothing. The second one writes.
+
+With asyncio, several requests are in flight while a thread converts the next lines.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+
+from unisono._base.errors import CommitUnknown, Unavailable, UnisonoError, UsageError
+from unisono.store.client.import_progress import (
+    ImportConflict,
+    ImportReport,
+    QueueProgress,
+    Tally,
+    summarize,
+)
+from unisono.store.client.sync.dictionary import Dict
+from unisono.store.client.sync.job_queue import Queue
+from unisono.store.client.sync.primitives import run_blocking
+from unisono.store.wire.calls import (
+    CounterCalls,
+    DictCalls,
+    DumpPage,
+    QueryType,
+    QueueCalls,
+    SetCalls,
+)
+from unisono.store.wire.export_files import ExportFile, File, ImportFile
+from unisono.store.wire.export_format import ImportBatch
+from unisono.store.wire.import_rows import DIFFERENT, NEW, POLICIES, SAME
+
+if TYPE_CHECKING:
+    from unisono.store.client.sync.session import Session
+
+Progress: TypeAlias = Callable[[int, int], None]
+REQUESTS_IN_FLIGHT_MAX: Final = 16
+_CALLS: Final[dict[str, Any]] = {x.kind: x for x in (DictCalls, SetCalls, CounterCalls, QueueCalls)}
+
+
+# -- Exports ---------------------------------------------------------------------------------------
+
+
+def export_objects(
+    session: Session, objects: Sequence[tuple[str, str, int]], file: File, progress: Progress
+) -> int:
+    """Write the objects with these names, types and sizes, and return the number of records."""
+
+    def dump(name: str, kind: str, start: object = None) -> DumpPage:
+        call: QueryType[tuple[object], DumpPage] = _CALLS[kind].dump
+        return session.read(call, name, (start,))
+
+    target = run_blocking(ExportFile, file)
+    firsts, pages = (dump(name, kind) for name, kind, _ in objects), deque[DumpPage]()
+    done, total = 0, sum(size for _, _, size in objects)
+    try:
+        for name, kind, size in objects:
+            pages += islice(firsts, REQUESTS_IN_FLIGHT_MAX - len(pages))
+            count, has_more = 0, True
+            while has_more:
+                rows, following, length, _ = page = pages.popleft()
+                has_more = following is not None
+                if following is not None:
+                    pages.appendleft(dump(name, kind, following))
+                run_blocking(target.write, name, kind, page)
+                count += len(rows)
+                progress(done + (size * count // max(length, count) if has_more else size), total)
+            done += size
+        run_blocking(target.finish)
+    finally:
+        run_blocking(target.close)
+    return target.count
+
+
+# -- Imports ---------------------------------------------------------------------------------------
+
+
+def import_objects(
+    session: Session, file: File, policy: str, progress: Progress, *, is_dry_run: bool
+) -> ImportReport:
+    """Check a file, and then write it unless this is a dry run."""
+    if policy not in POLICIES:
+        raise UsageError(f"on_conflict must be one of {', '.join(POLICIES)}, got {policy!r}")
+    source = run_blocking(ImportFile, file)
+    try:
+        work = _Import(session, source, policy, progress)
+        report = work.check()
+        if is_dry_run:
+            return report
+        if report.different and policy == "fail":
+            raise ImportConflict(report)
+        return work.write()
+    finally:
+        run_blocking(source.close)
+
+
+class _Import:
+    def __init__(
+        self, session: Session, source: ImportFile, policy: str, progress: Progress
+    ) -> None:
+        self._session, self._source = session, source
+        self._policy, self._progress = policy, progress
+        self._is_writing = False
+        self._tally = Tally()
+        self._queues: dict[str, QueueProgress] = {}
+        self._pending: deque[tuple[ImportBatch, Tally, bytes]] = deque()
+
+    def check(self) -> ImportReport:
+        self._run_pass()
+        for name, queue in self._queues.items():
+            if queue.is_ambiguous:
+                self._tally.counts[DIFFERENT] += 1
+                text = f"Queue {name!r} has part of another file, whose jobs may be added again"
+                self._tally.conflicts.append((queue.first_line, text))
+        return self._report()
+
+    def write(self) -> ImportReport:
+        self._is_writing, self._tally = True, Tally()
+        for queue in self._queues.values():
+            queue.rewind()
+        self._run_pass()
+        return self._report()
+
+    def _report(self) -> ImportReport:
+        return summarize([self._tally, *(each.tally for each in self._queues.values())])
+
+    def _run_pass(self) -> None:
+        source = self._source
+        run_blocking(source.rewind)
+        try:
+            while (read := run_blocking(source.read))[0]:
+                for batch in read[0]:
+                    self._collect(REQUESTS_IN_FLIGHT_MAX if batch.rows else 0)
+                    with self._locating(batch):
+                        (self._send(batch) if batch.rows else self._apply_limits(batch))
+                self._progress(self._is_writing * source.size + read[1], 2 * source.size)
+            self._collect(0)
+        finally:
+            self._pending.clear()
+
+    def _send(self, batch: ImportBatch) -> None:
+        session, name, tally, queue = self._session, batch.name, self._tally, None
+        if batch.kind == QueueCalls.kind:
+            if (queue := self._queues.get(name)) is None:
+                found = session.read(QueueCalls.imports, name, ())
+                queue = self._queues[name] = QueueProgress(batch.lines[0], *found)
+            batch, tally = queue.advance(batch), queue.tally
+        if not batch.rows:
+            return
+        calls, columns = _CALLS[batch.kind], [*map(list, zip(*batch.rows, strict=True))]
+        if self._is_writing:
+            arguments = columns, self._policy, *(queue.move_mark() if queue else ())
+            call = session.command(calls.restore, name, arguments, alone=True)
+        else:
+            call = session.read(calls.compare, name, (columns,))
+        self._pending.append((batch, tally, call))
+
+    def _collect(self, remaining: int) -> None:
+        while len(self._pending) > remaining:
+            batch, tally, call = self._pending.popleft()
+            with self._locating(batch):
+                tally.add(batch, verdicts := call)
+                self._check_unchanged(batch, verdicts)
+
+    def _check_unchanged(self, batch: ImportBatch, verdicts: bytes) -> None:
+        if self._is_writing and self._policy == "fail" and DIFFERENT in verdicts:
+            raise UsageError(
+                f"line {batch.lines[verdicts.index(DIFFERENT)]} would overwrite what an earlier "
+                "line or another client has just written: choose whether to overwrite or keep that"
+            )
+
+    def _apply_limits(self, batch: ImportBatch) -> None:
+        *_, current = self._session.read(_CALLS[batch.kind].dump, batch.name, (None,))
+        verdict = SAME if current == batch.limits else DIFFERENT if current else NEW
+        self._tally.add(batch, bytes([verdict]))
+        self._check_unchanged(batch, bytes([verdict]))
+        if self._is_writing and verdict != SAME and (not current or self._policy == "overwrite"):
+            handle: Any = (Dict if batch.kind == DictCalls.kind else Queue)(
+                self._session, batch.name
+            )
+            handle.set_limits(**batch.limits or {})
+
+    @contextmanager
+    def _locating(self, batch: ImportBatch) -> Iterator[None]:
+        """Add the lines and the object to an error, and whether anything has been written."""
+        try:
+            yield
+        except UnisonoError as error:
+            first, last = batch.lines[0], batch.lines[-1]
+            lines = f"line {first}" if first == last else f"lines {first} to {last}"
+            text = f"{lines}, for {batch.kind} {batch.name!r}: {error}"
+            if self._is_writing:
+                text += "; the import is incomplete, and continues if you repeat it"
+                if isinstance(error, Unavailable):  # that would promise that nothing has changed
+                    raise CommitUnknown(text) from error
+            error.args = (text,)
+            raise
