@@ -186,6 +186,18 @@ BUGS = {
     "purge takes later jobs": (QueueState, "purge", "last.__ge__", "bool"),
     "successor runs beside its job": (QueueState, "_enqueue_with_key", "state=BLOCKED", ""),
     "running job is replaced": (QueueState, "_enqueue_with_key", " or old.state == RESERVED", ""),
+    "replacement keeps the ID": (
+        QueueState,
+        "_enqueue_with_key",
+        "self._move(line[-1], old, None)",
+        "self._items[line[-1]] = value; return [line[-1], True]",
+    ),
+    "members choose their own jitter": (
+        Row,
+        "find_pause_ms",
+        "hash_job(self.attempt, job)",
+        "hash(__import__('os').urandom(8))",
+    ),
     "replaced job starves": (QueueState, "_enqueue_with_key", "old.place or line[-1]", "0"),
     "older value runs again": (QueueState, "_requeue", "self._find_successor(job)", "False"),
     "successor waits forever": (QueueState, "_free_key", "== BLOCKED", "is None"),
