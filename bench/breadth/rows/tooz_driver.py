@@ -10,7 +10,7 @@ TOOZ: Final = ("tooz==9.2.0",)
 
 @row(3, 30)
 def tooz(lab: Lab, n: int) -> None:
-    """A group with `n` members, of which one makes the calls."""
+    """A group with `n` members, of which one makes the calls. A lock stands beside two writes."""
     lab.import_from(TOOZ)
     from tooz import coordination
 
@@ -41,3 +41,8 @@ def tooz(lab: Lab, n: int) -> None:
                 with lab.timed(step, 100, system):
                     for _ in range(100):
                         call()
+    table, lab.pids["write"] = lab.open("d"), lab.pids["unisono"]
+    for step, writes in ("heartbeat", 1), ("lock", 2):
+        with lab.timed(step, 100, "write"):
+            for _ in range(100 * writes):
+                table.set("k", 1)

@@ -21,6 +21,7 @@ from unisono._base.errors import (
     UsageError,
 )
 from unisono._base.optional import describe_missing
+from unisono._base.text import show_value
 from unisono._os.callbacks import guard_observer
 from unisono.store.client.aio.locks import break_lock, list_locks
 from unisono.store.client.fences import seconds_left
@@ -668,7 +669,7 @@ def _limit(timeout: float | timedelta | None) -> float | None:
     """Return `timeout`, or less inside a `unisono.timeout` block."""
     timeout = to_seconds(timeout)
     if timeout is not None and not timeout > 0:
-        raise UsageError(f"timeout must be positive or None, got {timeout!r}")
+        raise UsageError(f"timeout must be positive or None, got {show_value(timeout)}")
     if (seconds := seconds_left(timeout)) == 0:
         raise Unavailable("the deadline of the enclosing `timeout` block has passed")
     return seconds

@@ -22,6 +22,7 @@ from unisono._base.errors import (
     UsageError,
 )
 from unisono._base.optional import describe_missing
+from unisono._base.text import show_value
 from unisono._os.callbacks import guard_observer
 from unisono.store.client.fences import seconds_left
 from unisono.store.client.remote.requests import encode_name
@@ -664,7 +665,7 @@ def _limit(timeout: float | timedelta | None) -> float | None:
     """Return `timeout`, or less inside a `unisono.timeout` block."""
     timeout = to_seconds(timeout)
     if timeout is not None and not timeout > 0:
-        raise UsageError(f"timeout must be positive or None, got {timeout!r}")
+        raise UsageError(f"timeout must be positive or None, got {show_value(timeout)}")
     if (seconds := seconds_left(timeout)) == 0:
         raise Unavailable("the deadline of the enclosing `timeout` block has passed")
     return seconds

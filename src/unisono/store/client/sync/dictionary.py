@@ -163,21 +163,29 @@ class Dict(Generic[K, V]):
         """
         wanted = [(key, self._keys.encode_key(key)) for key in _check_collection("keys", keys)]
         stored = [*{each: None for _, each in wanted}]  # a repeated key is fetched once
-        values = self._read_pages(DictCalls.get_many, stored)
-        fetched, decode = dict(zip(stored, values, strict=True)), self._decoder.value
-        found = {key: (each, data) for key, each in wanted if (data := fetched[each]) is not None}
-        return {key: decode(*pair) for key, pair in found.items()}
+        found: dict[StoredKey, V] = {}
+
+        def decode(each: StoredKey, data: bytes | None) -> None:
+            if data is not None:
+                found[each] = self._decoder.value(each, data)
+
+        self._read_pages(DictCalls.get_many, stored, decode)
+        return {key: found[each] for key, each in wanted if each in found}
 
     def _read_pages(
-        self, query: QueryType[tuple[list[StoredKey]], list[R]], keys: list[StoredKey]
-    ) -> list[R]:
-        """Ask for about twice what the last page held. Resending all keys would be quadratic."""
-        rows, count = list[R](), KEYS_PER_COMMAND_MAX
-        while len(rows) < len(keys):
-            wanted = _take_page(keys[len(rows) : len(rows) + count])
-            rows += (page := self._session.read(query, self._name, (wanted,)))
-            count = min(2 * len(page), KEYS_PER_COMMAND_MAX)
-        return rows
+        self,
+        query: QueryType[tuple[list[StoredKey]], list[R]],
+        keys: list[StoredKey],
+        on_row: Callable[[StoredKey, R], None],
+    ) -> None:
+        """Ask for twice what the last page held. Resending all other keys would be quadratic."""
+        done, count = 0, KEYS_PER_COMMAND_MAX
+        while done < len(keys):
+            wanted = _take_page(keys[done : done + count])
+            rows = self._session.read(query, self._name, (wanted,))
+            for key, row in zip(wanted, rows, strict=False):
+                on_row(key, row)
+            done, count = done + len(rows), min(2 * len(rows), KEYS_PER_COMMAND_MAX)
 
     def count(self, prefix: str = "") -> int:
         """Return the number of keys that start with `prefix`."""
@@ -514,13 +522,15 @@ class Dict(Generic[K, V]):
 
     def _get_aging(self, keys: list[K]) -> tuple[dict[K, V], list[K]]:
         """Return the result of `get_many`, and the keys that need `_use` to avoid eviction."""
-        stored, found, aging = [*map(self._keys.encode_key, keys)], {}, []
-        rows = self._read_pages(DictCalls.get_aging, stored)
-        for key, each, (data, is_aging) in zip(keys, stored, rows, strict=True):
-            if data:
-                found[key] = self._decoder.value(each, data)
-                if is_aging:
-                    aging.append(key)
+        wanted, found, aging = {self._keys.encode_key(key): key for key in keys}, {}, []
+
+        def decode(stored: StoredKey, row: tuple[bytes | None, bool]) -> None:
+            if row[0]:
+                found[wanted[stored]] = self._decoder.value(stored, row[0])
+                if row[1]:
+                    aging.append(wanted[stored])
+
+        self._read_pages(DictCalls.get_aging, [*wanted], decode)
         return found, aging
 
     def _either_contains(self, key: K, other: Dict[K, V]) -> bool:
