@@ -19,6 +19,7 @@ from unisono._base.errors import ClusterError, ClusterTimeout, ConnectionLost, C
 from unisono._base.holds import RENEWALS_PER_LEASE, Hold, LeaseKeeper, LeaseState
 from unisono._base.ids import SECOND, Buffer
 from unisono._base.levels import Levels, describe_mismatch
+from unisono._base.released_texts import is_unknown_ais_request
 from unisono.ais.client.handle_table import (
     CLUSTER,
     STATEFUL_REQUESTS,
@@ -41,7 +42,7 @@ from unisono.ais.wire.ckpt import Read, SectionsChanged
 from unisono.ais.wire.clm import ClusterView
 from unisono.ais.wire.evt import EventDelivered, Unsubscribe
 from unisono.ais.wire.lck import Lock, Locked, LockStatus, LockWanted, Recalled, Renewed, Unlock
-from unisono.ais.wire.messages import DONE, DONE_RESPONSE, UNKNOWN_TYPE, decode_message
+from unisono.ais.wire.messages import DONE, DONE_RESPONSE, decode_message
 from unisono.ais.wire.msg import (
     NO_REPLY,
     Get,
@@ -712,7 +713,7 @@ def is_busy(error: ClusterError) -> bool:
 
 def is_unknown(error: ClusterError) -> bool:
     """Return True if a request was refused because it needs a higher format level."""
-    return error.code is CsError.INVALID_PARAM and UNKNOWN_TYPE in str(error)
+    return error.code is CsError.INVALID_PARAM and is_unknown_ais_request(str(error))
 
 
 def may_block(request: Any) -> bool:

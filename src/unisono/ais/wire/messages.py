@@ -68,7 +68,6 @@ class OperationType(IntEnum):
     """The end of leases. The body maps each `ConnectionId` to the last renewal that was seen."""
 
 
-UNKNOWN_TYPE: Final = "unknown message type"
 DROPPED: Final = b"dropped"
 
 
@@ -187,7 +186,7 @@ def decode_message(data: bytes) -> Any:
 
 def describe_unknown(data: bytes) -> str:
     """Return why a message of an unknown type is refused. The text is part of the stored state."""
-    return f"{UNKNOWN_TYPE} {data[:2].hex()!r} in a message of {len(data)} bytes"
+    return f"unknown message type {data[:2].hex()!r} in a message of {len(data)} bytes"
 
 
 DONE: Final = objects.Done()
