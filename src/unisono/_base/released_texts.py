@@ -31,6 +31,7 @@ _PHRASES: Final = {
     "disabled because": Code.OPTION_DISABLED,
     "two partitions": Code.QUORUM_UNSAFE,
     "not in the nodelist": Code.NODE_UNLISTED,
+    "unknown message type '": Code.PROTOCOL_MISMATCH,
 }
 """A text that has several of them gets the first."""
 
@@ -38,8 +39,3 @@ _PHRASES: Final = {
 def recognize(text: str) -> Code:
     """Return the code of a text, or `OTHER` if no tool treats it specially."""
     return next((code for phrase, code in _PHRASES.items() if phrase in text), Code.OTHER)
-
-
-def is_unknown_ais_request(reason: str) -> bool:
-    """Return True if AIS gave this reason because its format level 5 lacks the request."""
-    return "unknown message type" in reason

@@ -15,11 +15,12 @@ from math import inf
 from operator import call
 from typing import Any, Final
 
+from unisono._base.conditions import Code
 from unisono._base.errors import ClusterError, ClusterTimeout, ConnectionLost, CsError, WireError
 from unisono._base.holds import RENEWALS_PER_LEASE, Hold, LeaseKeeper, LeaseState
 from unisono._base.ids import SECOND, Buffer
 from unisono._base.levels import Levels, describe_mismatch
-from unisono._base.released_texts import is_unknown_ais_request
+from unisono._base.released_texts import recognize
 from unisono.ais.client.handle_table import (
     CLUSTER,
     STATEFUL_REQUESTS,
@@ -713,7 +714,7 @@ def is_busy(error: ClusterError) -> bool:
 
 def is_unknown(error: ClusterError) -> bool:
     """Return True if a request was refused because it needs a higher format level."""
-    return error.code is CsError.INVALID_PARAM and is_unknown_ais_request(str(error))
+    return error.code is CsError.INVALID_PARAM and recognize(str(error)) is Code.PROTOCOL_MISMATCH
 
 
 def may_block(request: Any) -> bool:
