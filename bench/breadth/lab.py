@@ -18,7 +18,7 @@ import unisono
 from bench.applications.systems import Launcher, client_libraries, is_listening
 from bench.breadth.data import VALUE, batches, key
 from bench.breadth.peers import Etcd, Redis
-from bench.breadth.probe import TRACE_VARIABLE
+from bench.breadth.probe import SECONDS_MIN, TRACE_VARIABLE
 from bench.breadth.report import Results
 from tests.rigs.processes.downloads import find_redis, unpack
 from tests.rigs.processes.members import MemberCluster
@@ -94,7 +94,7 @@ class Lab(ExitStack):
         if pauses := [*map(json.loads, file.read_text().splitlines())]:
             longest = max(pauses, key=lambda each: each["cpu"])
             figures |= {"pause": longest["cpu"], "stall": max(each["wall"] for each in pauses)}
-            if os.environ.get(TRACE_VARIABLE):
+            if os.environ.get(TRACE_VARIABLE) and longest["cpu"] > SECONDS_MIN:
                 print(f"{step}: {json.dumps(longest, indent=1)}", file=sys.stderr)
         self.note(step, system, **figures)
 
@@ -205,10 +205,12 @@ class Lab(ExitStack):
         self.settle()
         return table
 
-    async def connect(self, stack: AsyncExitStack, count: int, **options: Any) -> list[Any]:
+    async def connect(
+        self, stack: AsyncExitStack, count: int, urls: Sequence[str] = (), **options: Any
+    ) -> list[Any]:
         """Return connections to all members in turn, each with a session."""
-        sockets = self.cluster.sockets
-        clients = [unisono.connect(sockets[n % 3], **PATIENT | options) for n in range(count)]
+        urls = urls or self.cluster.sockets
+        clients = [unisono.connect(urls[n % 3], **PATIENT | options) for n in range(count)]
         for batch in batches(count, 50):
             await asyncio.gather(*(stack.enter_async_context(clients[n]) for n in batch))
             counters = [await clients[n].open("ready", unisono.Counter) for n in batch]

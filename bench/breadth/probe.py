@@ -8,6 +8,7 @@ which holds on a busy machine too. Its `wall` also covers waits for the disk and
 """
 
 import asyncio
+import atexit
 import gc
 import json
 import os
@@ -33,7 +34,7 @@ class Probe:
     def __init__(self, file: Path) -> None:
         self._file = file
         self._idle = self._collecting = 0.0
-        self._stacks: Counter[str] = Counter()
+        self._stacks: list[str] = []
 
     def install(self) -> None:
         iterate, select = asyncio.BaseEventLoop._run_once, selectors.DefaultSelector.select
@@ -59,16 +60,17 @@ class Probe:
             gc.callbacks.append(self._on_collection)
             signal.signal(signal.SIGPROF, self._sample)
             signal.setitimer(signal.ITIMER_PROF, SAMPLE_SECONDS, SAMPLE_SECONDS)
+            atexit.register(signal.setitimer, signal.ITIMER_PROF, 0)  # it outlives its handler
 
     def _on_collection(self, phase: str, _details: dict[str, int]) -> None:
         self._collecting += time.thread_time() * (1 if phase == "stop" else -1)
 
     def _sample(self, _number: int, frame: FrameType | None) -> None:
         names = [each.f_code.co_qualname for each, _ in walk_stack(frame)]
-        self._stacks[" < ".join(names[:FRAMES_SHOWN])] += 1
+        self._stacks.append(" < ".join(names[:FRAMES_SHOWN]))
 
     def _record(self, cpu: float, wall: float) -> None:
-        stacks = dict(self._stacks.most_common(3))
+        stacks = dict(Counter(self._stacks).most_common(3))
         pause = {"cpu": cpu, "wall": wall, "gc": self._collecting, "stacks": stacks}
         with self._file.open("a") as file:
             print(json.dumps(pause), file=file)

@@ -6,13 +6,13 @@ from contextlib import AsyncExitStack
 import redis.asyncio
 
 import unisono
-from bench.breadth.data import VALUE, key
+from bench.breadth.data import VALUE, batches, key
 from bench.breadth.lab import Lab, row
 from tests.rigs.processes.programs import spawn
 from unisono import blocking
 
 
-@row(30, 300)
+@row(100, 1000)
 async def watchers(lab: Lab, n: int) -> None:
     """Each of `n` connections follows one prefix."""
 
@@ -153,3 +153,47 @@ async def clients(lab: Lab, n: int) -> None:
             await asyncio.sleep(8)
         with lab.timed("close, per client", n):
             await asyncio.gather(*(each.close() for each in connections))
+
+
+@row(1000, 10_000)
+async def crowd(lab: Lab, n: int) -> None:
+    """`n` connections, of which 30% use TLS and 20% hold an ephemeral key.
+
+    One identity cannot have that many sessions, and three members have no room for more holders,
+    each of which has a second connection.
+    """
+
+    async def each_of(function, items):
+        for batch in batches(len(items), 200):
+            await asyncio.gather(*(function(items[i]) for i in batch))
+
+    lab.start()
+    admin, remote = lab.store.admin, 3 * n // 10
+    tls = {"urls": [f"tls://{x}" for x in lab.cluster.tls], "credentials": lab.cluster.credentials}
+    async with AsyncExitStack() as stack:
+        rss = lab.resident_bytes()
+        with lab.timed("connect and write, Unix socket", n - remote):
+            connections = await lab.connect(stack, n - remote, lease=30)
+        with lab.timed("connect and write, TLS", remote):
+            connections += await lab.connect(stack, remote, lease=30, **tls)
+        lab.note("memory of a client in its member", bytes=(lab.resident_bytes() - rss) / (n / 3))
+        tables = [await each.open("d", unisono.Dict) for each in connections]
+        with lab.timed("idle, per client and second", 3 * n):
+            await asyncio.sleep(3)
+        with lab.timed("all write at once", n):
+            await asyncio.gather(*(each.set("k", 1) for each in tables))
+        with lab.timed("all read at once", n):
+            await asyncio.gather(*(each.get("k") for each in tables))
+        with lab.timed("set an ephemeral key", n // 5):
+            await each_of(lambda each: each.set(id(each), 1, ephemeral=True), tables[::5])
+        with lab.timed("idle with those keys, per client and second", 3 * n):
+            await asyncio.sleep(3)
+        with lab.timed("store_status and metrics, per client", n):
+            await asyncio.to_thread(lambda: (admin.store_status(), admin.metrics()))
+        with lab.timed("move_primary, per client", n):
+            await asyncio.to_thread(admin.move_primary, lab.cluster.peers[lab.backup])
+            await asyncio.sleep(1)
+        assert await tables[0].count() == 1 + len(tables[::5]), "a lease has ended"
+        with lab.timed("close", n):
+            await each_of(lambda each: each.close(), connections)
+            lab.settle()

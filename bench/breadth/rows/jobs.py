@@ -6,7 +6,7 @@ import time
 
 import unisono
 from bench.breadth.data import VALUE, batches
-from bench.breadth.lab import Lab, row
+from bench.breadth.lab import PATIENT, Lab, row
 
 
 @row(10_000, 100_000)
@@ -61,3 +61,33 @@ async def backlog(lab: Lab, n: int) -> None:
             with lab.timed(f"{step}, blocking, one at a time", 300, system):
                 for _ in range(300):
                     server.lrem("taken", 1, server.blmove("q", "taken", 0))
+
+
+@row(100_000, 1_000_000)
+async def long_backlog(lab: Lab, n: int) -> None:
+    """The calls and events that could take longer as a queue grows."""
+    lab.start()
+    async with unisono.connect(lab.url, **PATIENT) as client:
+        jobs = await client.open("q", unisono.Queue)
+        with lab.timed("put, 1,000 at a time", n):
+            for batch in batches(n):
+                await asyncio.gather(*(jobs.put(VALUE, priority=i % 2) for i in batch))
+            lab.settle()
+        with lab.timed("take 100 and acknowledge, per job", 5000):
+            for _ in range(50):
+                await asyncio.gather(*map(jobs.acknowledge, await jobs.take(100)))
+        with lab.timed("count and the first waiting job", 20):
+            for _ in range(20):
+                assert await jobs.count() == n - 5000
+                await anext(jobs.waiting())
+        with lab.timed("admin.objects and metrics"):
+            await client.admin.objects()
+            await client.admin.metrics()
+        lab.cluster.wipe(lab.backup)
+        with lab.timed("refill of a member, per job", n):
+            lab.start_members(lab.backup)
+        with lab.timed("move_primary"):
+            await client.admin.move_primary(lab.cluster.peers[lab.backup], timeout=120)
+        with lab.timed("purge, per job", n):
+            await jobs.purge()
+            lab.settle()
