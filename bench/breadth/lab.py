@@ -210,7 +210,7 @@ class Lab(ExitStack):
     ) -> list[Any]:
         """Return connections to all members in turn, each with a session."""
         urls = urls or self.cluster.sockets
-        clients = [unisono.connect(urls[n % 3], **PATIENT | options) for n in range(count)]
+        clients = [unisono.connect(urls[n % len(urls)], **PATIENT | options) for n in range(count)]
         for batch in batches(count, 50):
             await asyncio.gather(*(stack.enter_async_context(clients[n]) for n in batch))
             counters = [await clients[n].open("ready", unisono.Counter) for n in batch]

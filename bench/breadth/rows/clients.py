@@ -1,14 +1,17 @@
 """Many connections, which watch, wait for each other or hold leases."""
 
 import asyncio
+import signal
+import time
 from contextlib import AsyncExitStack
+from subprocess import PIPE, Popen
 
 import redis.asyncio
 
 import unisono
 from bench.breadth.data import VALUE, batches, key
-from bench.breadth.lab import Lab, row
-from tests.rigs.processes.programs import spawn
+from bench.breadth.lab import SECONDS_MAX, Lab, part_command, row
+from tests.rigs.processes.programs import kill_group, spawn, wait_until
 from unisono import blocking
 
 
@@ -197,3 +200,37 @@ async def crowd(lab: Lab, n: int) -> None:
         with lab.timed("close", n):
             await each_of(lambda each: each.close(), connections)
             lab.settle()
+
+
+@row(400, 4000)
+def exodus(lab: Lab, n: int) -> None:
+    """`n` connections to one member end at the same moment."""
+    lab.start()
+    admin = lab.store.admin
+    tls = {"credentials": str(lab.cluster.issue("fleet"))}
+    ends = {
+        "their process is killed": (lab.url, {}, Popen.kill),
+        "their credentials are revoked": (
+            f"tls://{lab.cluster.tls[lab.primary]}",
+            tls,
+            lambda _: admin.revoke("fleet"),
+        ),
+    }
+    for step, (url, options, end) in ends.items():
+        command = part_command(stay_connected, [url, n, options], (), lab.programs, {})
+        process = lab.spawn("clients", *command, stdout=PIPE, variables={"TMPDIR": str(lab.dir)})
+        assert process.stdout.readline() == b"connected\n"
+        process.send_signal(signal.SIGSTOP)  # their attempts to come back would hide the step
+        with lab.timed(f"{step}, per client", n):
+            end(process)
+            wait_until(lambda: admin.store_status().clients["connected"] < n / 10, pause=0.1)
+            time.sleep(0.3)
+            lab.settle()
+        kill_group(process)
+
+
+async def stay_connected(lab: Lab, url: str, count: int, options: dict[str, str]) -> None:
+    async with AsyncExitStack() as stack:
+        await lab.connect(stack, count, [url], **options)
+        print("connected", flush=True)
+        await asyncio.sleep(SECONDS_MAX)
