@@ -160,7 +160,8 @@ class Connection:
 
     def serve(self, *, is_readable: bool = False, has_turn: bool = False) -> None:
         """Do a bounded part of the client's work, and write what the socket will take."""
-        if not self.stream.is_open:
+        if not self.stream.is_in_service:
+            self.dismiss()
             return
         stream, reads, stopwatch = self.stream, self.reads, self.host.stopwatch
         started_at, self._is_serving = stopwatch.start(), True
@@ -189,7 +190,7 @@ class Connection:
 
     def _schedule_rest(self) -> None:
         stream = self.stream
-        if not stream.is_open:
+        if not stream.is_in_service:
             return
         if not (self._has_input or stream.is_reading):
             stream.set_reading(is_reading=True)
@@ -211,7 +212,7 @@ class Connection:
     def _has_room(self) -> bool:
         reads, writes = self.reads, self.writes
         return (
-            self.stream.is_open
+            self.stream.is_in_service
             and len(self.stream.unsent) <= budget.WRITE_BYTES
             and writes.count < budget.REQUESTS_IN_FLIGHT_MAX
             and reads.count + writes.renewals < budget.READS_IN_FLIGHT_MAX
@@ -223,7 +224,7 @@ class Connection:
         session = member.catalog.leases.find(self.writes.lease)
         if session and session.holdings and not self.host.is_stopping:  # else it was told to move
             member.audit.on_disconnected(session, self.writes.attempt)
-        self.close("the client has disconnected")
+        self.dismiss()
 
     def _handle_frames(self) -> None:
         received = self.stream.received
@@ -386,6 +387,26 @@ class Connection:
                 self.stream.flush()
             self.close(reason)
 
+    def dismiss(self, refusal: messages.Refusal | None = None) -> None:
+        """Stop serving the client now, for a cause that may concern thousands of others too.
+
+        Closing a socket is the dear part, so that waits if many have just been closed.
+        """
+        if not self.stream.is_open:
+            return
+        with self.guard():
+            if refusal is not None:
+                self.stream.queue(refusal)
+            if self.host.closing < budget.CONNECTIONS_PER_TURN_MAX:
+                self.stream.flush()
+                self.close()
+                return
+            if self.stream.is_in_service:
+                self.stream.is_in_service = self._has_input = False
+                self.stream.set_reading(is_reading=False)
+                self.reads.close()
+            self.host.expedite(self)
+
     def close(self, _reason: str = "") -> None:
         """Close the connection. The client's session outlives it for a while."""
         if self.stream.is_open:
@@ -398,6 +419,7 @@ class Connection:
         self.reads.close()
         self.writes.leave_session()
         self.host.on_closed(self)
+        self.host.closing += 1
         self._loop.call_soon(self._dismantle)
 
     def _dismantle(self) -> None:
@@ -405,6 +427,7 @@ class Connection:
 
         The garbage collector does not know the size of a TLS session, and would leave thousands.
         """
+        self.host.closing -= 1
         del self.reads, self.writes
 
 
@@ -421,6 +444,8 @@ class Stream:
         self.received, self.unsent = bytearray(), bytearray()
         """TLS repeats an interrupted write, so the start of `unsent` must not change meanwhile."""
         self.is_open = self.is_reading = True
+        self.is_in_service = True
+        """Whether it takes further messages. A revoked client must not get another answer."""
         self.is_write_blocked = False
         self.is_broken = False
         """Whether a write has failed. The client's last requests can still be read."""
@@ -454,7 +479,8 @@ class Stream:
 
         If it takes memory that the member lacks, this or another connection is closed.
         """
-        if (before := len(self.unsent)) <= budget.BACKLOG_BYTES_MAX and not self.is_broken:
+        before = len(self.unsent)
+        if before <= budget.BACKLOG_BYTES_MAX and self.is_in_service and not self.is_broken:
             self.unsent += messages.encode_frame(message)
             if len(self.unsent) > budget.WRITE_BYTES:
                 self._on_backlog(len(self.unsent) - before)
@@ -483,14 +509,14 @@ class Stream:
 
     def close(self) -> None:
         """Close the socket."""
-        self.is_open = self.is_write_blocked = False
+        self.is_open = self.is_in_service = self.is_write_blocked = False
         self._discard_output()
         self._socket.close()
         self._on_readable = self._on_writable = bool  # they would form a cycle with the owner
 
     def disown(self) -> None:
         """Release the socket in a forked child."""
-        self.is_open = False
+        self.is_open = self.is_in_service = False
         self._socket.disown()
 
 
@@ -565,7 +591,7 @@ class Reads:
         self._peer.identity.add_in_flight(-size)
         if unknown is not None:
             self._peer.refuse(CsError.TRY_AGAIN, "the read was not confirmed")
-        elif self._stream.is_open:
+        elif self._stream.is_in_service:
             (self.behind_writes if self._writes.count else self.ready).extend(batch)
             self._peer.wake()
 

@@ -30,6 +30,7 @@ class Host(Protocol[C_contra]):
     outage_frame: bytes
     """The same with the code of the member's problem, or empty if it has none."""
     is_stopping: bool
+    closing: int
 
     def expedite(self, connection: C_contra) -> None:
         """Arrange for `connection.serve` to be called."""

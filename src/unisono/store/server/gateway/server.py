@@ -16,6 +16,7 @@ import socket
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from itertools import islice
 from typing import Final
 
 from unisono._base.conditions import explain
@@ -44,6 +45,7 @@ DRAIN_POLL_SECONDS: Final = 0.005
 UNREAD_WRITES_MAX: Final = 16
 """Together with the caller's limit on the size of a write, this bounds the data in a pipe."""
 _STOPPING: Final = "the member is shutting down"
+_EXPIRED: Final = messages.Refusal(CsError.TRY_AGAIN, "the client's credentials have expired")
 
 load_handlers()  # on import, which an embedded member keeps off the ring's event loop
 
@@ -77,6 +79,8 @@ class Gateway:
         self._urgent: dict[Connection, None] = {}
         self._unchecked_bytes = 0
         self.is_stopping = False
+        self.closing = 0
+        """The number of connections that have been closed and not yet dismantled."""
         self._level = member.catalog.level
         self.status_frame, self.outage_frame = self._encode_status()
         self._liveness: asyncio.TimerHandle | None = None
@@ -206,7 +210,7 @@ class Gateway:
         for connection in [*self.connections]:
             if reason := explain(connection.client):
                 self._note_rejection(connection.client, reason)
-                connection.refuse(CsError.TRY_AGAIN, reason)
+                connection.dismiss(messages.Refusal(CsError.TRY_AGAIN, reason))
 
     def expel_revoked(self) -> None:
         """Disconnect the clients whose credentials are revoked."""
@@ -241,7 +245,7 @@ class Gateway:
             if (expiry_ns := connection.client.expiry_ns) is not None and expiry_ns < now_ns:
                 self._note_rejection(connection.client, "its credentials have expired")
                 # It may have renewed them. If not, its next handshake fails.
-                connection.refuse(CsError.TRY_AGAIN, "the client's credentials have expired")
+                connection.dismiss(_EXPIRED)
             else:
                 with connection.guard():
                     connection.check_liveness(LIVENESS_INTERVAL_SECONDS)
@@ -286,7 +290,9 @@ class Gateway:
 
     def _serve_urgent(self) -> None:
         urgent, self._urgent = self._urgent, {}
-        for connection in urgent:
+        for connection in islice(urgent, budget.CONNECTIONS_PER_TURN_MAX, None):
+            self.expedite(connection)
+        for connection in islice(urgent, budget.CONNECTIONS_PER_TURN_MAX):
             connection.serve()
 
 
