@@ -5,7 +5,7 @@ import threading
 import time
 
 import unisono
-from bench.breadth.data import VALUE, batches
+from bench.breadth.data import VALUE, batches, key
 from bench.breadth.lab import PATIENT, Lab, row
 
 
@@ -91,3 +91,29 @@ async def long_backlog(lab: Lab, n: int) -> None:
         with lab.timed("purge, per job", n):
             await jobs.purge()
             lab.settle()
+
+
+@row(10_000, 100_000)
+async def job_lookups(lab: Lab, n: int) -> None:
+    """Calls about single jobs in a queue that has `n`, all with keys."""
+    async with unisono.connect(lab.url, **PATIENT) as client:
+        jobs, ids = await client.open("q", unisono.Queue), []
+        with lab.timed("put with a key, 1,000 at a time", n):
+            for batch in batches(n):
+                ids += await asyncio.gather(*(jobs.put(VALUE, key=key(i)) for i in batch))
+            lab.settle()
+    queue, chosen = lab.open("q", "Queue"), range(0, n, max(1, n // 200))
+    calls = {
+        "get by ID": lambda i: queue.get(ids[i]),
+        "get by key": lambda i: queue.get(key=key(i)),
+        "cancel by key": lambda i: queue.cancel(key=key(i)),
+    }
+    for step, call in calls.items():
+        with lab.timed(step, len(chosen)):
+            assert all(map(call, chosen))
+    for state in "failed", "delayed", "reserved":
+        with lab.timed(f"list the {state} jobs, of which there are none", 10):
+            for _ in range(10):
+                assert not [*queue.jobs(state)]
+    with lab.timed("list all, per job", n):
+        assert sum(1 for _ in queue.jobs()) == n - len(chosen)
