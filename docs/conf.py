@@ -36,8 +36,9 @@ intersphinx_mapping = (
 )
 _standard_names = "|".join(sorted({*sys.stdlib_module_names, *vars(builtins)}))
 nitpick_ignore_regex = [
-    ("py:(class|obj)", r"(.*\.)?_?[A-Z]"),  # type variables
+    ("py:(class|obj)", r"(.*\.)?_?[A-Z]s?"),  # type variables
     ("py:class", r"(.*\.)?StopFlag"),  # any kind of event
+    ("py:class", r"(.*\.)?File"),  # a path or a binary file
     ("py:class", r"_asyncio\.(Future|Task)"),  # the inventory lists these under asyncio
     ("py:class", r"types\.EllipsisType"),  # the inventory lists it as data
     *([] if _inventory else [("py:.*", rf"({_standard_names})(\..*)?")]),
