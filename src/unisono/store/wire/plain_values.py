@@ -29,6 +29,7 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from itertools import chain
 from math import inf
+from operator import lt
 from struct import Struct
 from struct import error as StructError
 from sys import hash_info
@@ -562,10 +563,12 @@ def _check_keys(found: list[Any]) -> None:
     if _STRINGS.issuperset(map(type, keys)):  # their hashes are salted
         return
     hashes = [*map(hash, keys)]
-    slots = _TABLE_SLOTS_MIN
+    slots, is_ascending = _TABLE_SLOTS_MIN, all(map(lt, hashes, hashes[1:]))
     while True:  # a dict doubles whenever it is two thirds full
         count = slots * 2 // 3
-        _fill_table(slots, hashes[:count], keys, encoded)
+        # Distinct hashes within a range as wide as the table, such as serial numbers, never meet.
+        if not (is_ascending and hashes[min(count, len(keys)) - 1] - hashes[0] < slots):
+            _fill_table(slots, hashes[:count], keys, encoded)
         if count >= len(keys):
             return
         slots *= 2
