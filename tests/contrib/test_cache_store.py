@@ -47,12 +47,21 @@ def test_cache_restores_limits_that_the_cluster_has_lost(client: blocking.Cluste
     assert store.entries.count() == 1
 
 
+def test_a_value_that_cannot_be_unpickled_is_named(client: blocking.Cluster) -> None:
+    store = Store(client, "cache", Limits())
+    store.write({"old": b"cremoved_module\nCart\n."}, inf)
+    with pytest.raises(ModuleNotFoundError, match="key 'old' of Dict 'cache'"):
+        store.increment("old", 1)
+
+
 def test_cache_increments_any_number_and_keeps_the_expiry(client: blocking.Cluster) -> None:
     store = Store(client, "cache", Limits())
     for start, amount in [(1, 2), (1, 0.5), (Decimal(1), 2), (2**63 - 1, 2**63 - 1), (2**70, -1)]:
         store.write({"n": encode_value(start)}, 1000)
         assert (
-            store.increment("n", amount) == start + amount == decode_value(store.entries.get("n"))
+            store.increment("n", amount)
+            == start + amount
+            == decode_value(store.entries.get("n"), "cache", "n")
         )
         assert store.entries.entry("n").ttl is not None
     store.write({"n": encode_value(None)}, inf)

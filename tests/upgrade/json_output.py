@@ -61,7 +61,10 @@ RUNS: Mapping[str, Types] = {
     "unisono data export --json d --output d.jsonl": {},
     "unisono data delete --json d k": {},
     "unisono data import --json d.jsonl --dry-run": {".conflicts": list[str]},
-    "unisono data jobs get --json q {job}": {".value": Any, ".key": Any},
+    "unisono data jobs list --json running": {".value": Any, ".key": Any},
+    "unisono data jobs get --json running --key k": {".value": Any, ".key": Any},
+    "unisono data jobs take-back --json running --key k": {},
+    "unisono data jobs cancel --json running --key k": {},
     "unisono data dead-letters list --json q": {".value": Any},
     "unisono data dead-letters retry --json q {job}": {},
     "unisono data dead-letters purge --json q": {},
@@ -231,6 +234,8 @@ class Site(ExitStack):
             self.job = queue.put("job", attempts=1)
             with suppress(ZeroDivisionError), queue.reserve():
                 raise ZeroDivisionError
+        cluster.open("running", blocking.Queue).put("job", key="k")
+        cluster.open("running", blocking.Queue).take()
         cluster.lock("held").acquire()
 
     def start(self, line: str, **options: Any) -> Process:

@@ -77,6 +77,7 @@ class Store(LargeValues):
         lock_cluster: blocking.Cluster | None = None,
     ) -> None:
         super().__init__(cluster, name)
+        self._name = name
         self.locks = LargeValues(lock_cluster or cluster, f"{name}/locks")
         """They are kept apart, because evicting a lock would admit a second holder."""
         self._current: blocking.Dict[Any, Any] = self.locks.cluster.open(name, blocking.Dict)
@@ -166,7 +167,7 @@ class Store(LargeValues):
             entry = self.entries.entry(key)
             if entry is None or (stored := self.resolve(key, entry.value)) is None:
                 raise KeyError(key)
-            value = encode_value(total := decode_value(stored) + amount)
+            value = encode_value(total := decode_value(stored, self._name, key) + amount)
             if max(measure(stored), measure(value)) > CHUNK_BYTES:
                 ttl = inf if entry.ttl is None else entry.ttl
                 if self.set(key, value, ttl, if_revision=entry.revision):
@@ -247,11 +248,15 @@ def encode_value(value: object) -> int | bytes:
     return pickle.dumps(value, pickle.HIGHEST_PROTOCOL)
 
 
-def decode_value(stored: int | bytes) -> Any:
-    """Reverse `encode_value`."""
+def decode_value(stored: int | bytes, name: str, key: str) -> Any:
+    """Reverse `encode_value`. An error keeps its type, and gets a note with the Dict and key."""
     if isinstance(stored, int):
         return stored
-    return pickle.loads(stored)  # noqa: S301  # Django's cache API promises any picklable value
+    try:
+        return pickle.loads(stored)  # noqa: S301  # Django's cache API promises any picklable value
+    except Exception as error:
+        error.add_note(f"The value is that of key {key!r:.500} of Dict {name!r}.")
+        raise
 
 
 # -- Patterns of keys ------------------------------------------------------------------------------

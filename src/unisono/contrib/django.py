@@ -135,13 +135,13 @@ class UnisonoCache(BaseCache):
         """Return the value of `key`, or `default` if it is absent."""
         name = self.make_and_validate_key(key, version)
         stored = (self._read([name]) or {}).get(name)
-        return default if stored is None else decode_value(stored)
+        return default if stored is None else decode_value(stored, self._options["NAME"], name)
 
     def get_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
         """Return the keys that are present and their values. Up to 256 KiB are read atomically."""
         names = {self.make_and_validate_key(key, version): key for key in keys}
-        found = self._read(names) or {}
-        return {names[name]: decode_value(stored) for name, stored in found.items()}
+        found, table = self._read(names) or {}, self._options["NAME"]
+        return {names[name]: decode_value(stored, table, name) for name, stored in found.items()}
 
     @_ignorable
     def has_key(self, key: str, version: int | None = None) -> bool:

@@ -17,6 +17,7 @@ from tests.support.allocations import allocating_less_than
 from unisono import UsageError, admin, blocking
 from unisono._base.limits import MIB
 from unisono.blocking import Cluster, Counter, Dict, Queue, Set
+from unisono.store.server import queries
 from unisono.testing import Store
 
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "reference" / "export-format.md"
@@ -285,6 +286,8 @@ def test_the_documented_file_is_read_however_it_is_saved(source: Cluster) -> Non
     assert parse(export(source), *ignored) == parse(text.encode(), *ignored)
     for saved in f"\ufeff{text}", text.replace("\n", " \r\n\r\n"), text.replace("\n", "\r")[:-1]:
         assert load(source, saved) == (0, count, 0)
+    retyped = text.replace("100000", "100000.0").replace('"attempts": 1', '"attempts": "1"')
+    assert load(source, retyped) == (0, count, 0)
 
 
 def test_a_watch_resumes_inside_a_transaction(source: Cluster) -> None:
@@ -302,3 +305,12 @@ def test_a_watch_resumes_inside_a_transaction(source: Cluster) -> None:
     assert [event.key for event in table.watch("other", after=events[0]).poll()] == ["other"]
     with pytest.raises(UsageError, match="cursor of an event"):
         table.watch(after="1.2")
+
+
+def test_a_member_of_an_older_release_says_how_to_get_exports(
+    source: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source.open("n", Counter).add()
+    monkeypatch.delitem(queries._HANDLERS, ("Counter", "dump"))
+    with pytest.raises(UsageError, match="raise-level"):
+        export(source)

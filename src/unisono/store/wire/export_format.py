@@ -249,7 +249,7 @@ def _read_rows(lines: Iterable[str]) -> Iterator[tuple[int, str, Any, Any]]:
                 _check_header(fields)
                 begun, ended = begun + (fields != _END), ended + (fields == _END)
                 continue
-            record = convert(fields, _Settings if "limits" in fields else _Data)
+            record = convert(fields, _Settings if "limits" in fields else _Data, strict=False)
             name, kind = record.object, fields["type"]
             if kinds.setdefault(name, kind) != kind:
                 raise UsageError(f"an earlier line has {name!r} as a {kinds[name]}, not a {kind}")

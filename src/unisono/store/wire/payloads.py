@@ -204,6 +204,11 @@ def encode_error(error: Exception) -> bytes:
     return encode([names or ["Exception"], arguments, code])
 
 
+def describe_unknown_query(kind: str, method: str) -> str:
+    """Return a member's refusal of a query that it lacks. Clients recognise it, so it is fixed."""
+    return f"the member has no query {kind}.{method}: check its release"
+
+
 def decode_error(data: bytes) -> Exception:
     """Decode an exception. Raises WireError."""
     try:

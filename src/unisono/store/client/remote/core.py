@@ -19,6 +19,7 @@ from math import inf
 from typing import Final
 
 from unisono._base.errors import Unavailable, UsageError
+from unisono.replication.levels import RAISE_ADVICE
 from unisono.store.client.keeper import Keeper
 from unisono.store.client.remote.channel import NO_STATUS, Channel, Roster, Target
 from unisono.store.client.remote.requests import (
@@ -31,7 +32,7 @@ from unisono.store.client.remote.requests import (
 from unisono.store.client.remote.writer import CommandWriter, describe_doubt
 from unisono.store.wire import messages
 from unisono.store.wire.addresses import is_tcp
-from unisono.store.wire.payloads import decode_error, decode_value
+from unisono.store.wire.payloads import decode_error, decode_value, describe_unknown_query
 
 STALL_WARNING_SECONDS: Final = 5.0
 SWEEP_SECONDS_MAX: Final = 1.0
@@ -398,7 +399,10 @@ class ClientCore:
         elif type(answer) is messages.Reply:
             query.finish(decode_value(answer.value))
         else:
-            query.fail(decode_error(answer.error), is_silent=False)
+            error = decode_error(answer.error)
+            if error.args == (describe_unknown_query(query.kind, query.method),):
+                error = UsageError(f"{error}, {RAISE_ADVICE}")
+            query.fail(error, is_silent=False)
         del self._asked[answer.id]
 
     def _is_premature(self, query: ClientQuery) -> bool:

@@ -24,6 +24,7 @@ from unisono._base.errors import UsageError
 from unisono.replication.levels import RAISE_ADVICE
 from unisono.store.server.watches import Release, release_all
 from unisono.store.wire.calls import Declaration, Need, QueryType
+from unisono.store.wire.payloads import describe_unknown_query
 from unisono.store.wire.permissions import show_name
 
 if TYPE_CHECKING:
@@ -138,4 +139,4 @@ def find_handler(kind: str, method: str) -> Handler:
     try:
         return _HANDLERS[kind, method]
     except KeyError:
-        raise UsageError(f"the member has no query {kind}.{method}: check its release") from None
+        raise UsageError(describe_unknown_query(kind, method)) from None
