@@ -1,6 +1,7 @@
 """How many reads and writes the cache sends, and that its answers are the same below level 6."""
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any
 
 import pytest
@@ -66,7 +67,7 @@ def test_calls_that_keep_having_no_effect_stay_out_of_the_log(
         assert [count(call) for _ in range(5)][2:] == [(False, "r")] * 3
     assert cache.lock("x").acquire() and cache.delete("x") and not cache.lock("x").locked()
     assert cache.touch("key") and cache.delete("key")
-    assert [count(lambda: cache.add(str(n), 1)) for n in range(8)][5:] == [(True, "w")] * 3  # noqa: B023
+    assert [count(partial(cache.add, str(n), 1)) for n in range(8)][5:] == [(True, "w")] * 3
 
 
 def test_lock_takes_two_writes_and_its_waiters_read(cache: UnisonoCache, count: Count) -> None:

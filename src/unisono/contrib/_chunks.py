@@ -22,7 +22,6 @@ from typing import Any, Final, TypeAlias, TypeVar
 from uuid import uuid4
 
 from unisono import blocking
-from unisono.replication.levels import RAISE_ADVICE
 
 T = TypeVar("T")
 Value: TypeAlias = bytes | int
@@ -136,9 +135,8 @@ class LargeValues:
         if (now := time.monotonic()) >= self._level_check_at:
             try:
                 return call()
-            except blocking.UsageError as error:
-                if RAISE_ADVICE in str(error):
-                    self._level_check_at = now + _LEVEL_CHECK_SECONDS
+            except blocking.UsageError:
+                self._level_check_at = now + _LEVEL_CHECK_SECONDS
         return None
 
     def _replace(

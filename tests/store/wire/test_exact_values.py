@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from enum import Enum, IntEnum
+from functools import partial
 from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, TypedDict, TypeVar
 from uuid import UUID
 
@@ -175,6 +176,10 @@ OTHERS: list[tuple[Any, Any]] = [
 ]
 
 
+def encode_generally(schema: Schema, value: Any) -> bytes:
+    return encode_value(schema.to_plain(value))
+
+
 def attempt(encode: Callable[[Any], bytes], value: Any) -> object:
     try:
         return encode(value)
@@ -200,7 +205,7 @@ def count_calls(function: Callable[[Any], object], argument: object) -> int:
 def test_both_ways_agree(kind: Any, value: Any) -> None:
     for type_, each in (kind, value), (list[kind], [value] * 3), (dict[str, kind], {"a": value}):
         schema = Schema(type_)
-        general = attempt(lambda x: encode_value(schema.to_plain(x)), each)  # noqa: B023
+        general = attempt(partial(encode_generally, schema), each)
         assert attempt(schema.encode, each) == general
         if any(value is exact for _, exact in EXACT):
             assert ExactEncoder(type_, each).data == general
