@@ -23,9 +23,10 @@ from bench.baseline import export_baseline
 from bench.pairs import alternate
 from bench.results import ROOT, first_output_line
 from tests.rigs.processes.downloads import find_redis
+from tests.rigs.processes.members import PEER_PORT
 from tests.rigs.processes.programs import Process, free_ports, running, wait_until
 from tests.rigs.processes.usage import cpu_seconds, resident_mb
-from unisono.cli.demo.local_cluster import end_lock_delay
+from unisono.cli.demo.local_cluster import end_lock_delay, free_network
 from unisono.store.wire.addresses import OWNER_SOCKET
 
 MEMBER_LOG: Final = ROOT / "build" / "applications.log"
@@ -330,7 +331,9 @@ def read_line(worker: Process) -> bytes:
 
 
 def _free_addresses() -> list[str]:
-    return [f"127.0.0.1:{port}" for port in free_ports(3)]
+    """Avoid ephemeral ports, which a connection can take before a member has bound them."""
+    network = free_network(3)
+    return [f"{network}{number}:{PEER_PORT}" for number in (1, 2, 3)]
 
 
 def is_listening(port: int) -> bool:

@@ -1,6 +1,7 @@
 """Measure `Queue` beside Procrastinate, Dramatiq and arq. See bench/README.md."""
 
 import argparse
+import signal
 import statistics
 import subprocess
 import sys
@@ -142,6 +143,7 @@ def main() -> None:
     plan = Plan(
         options.programs.resolve(), options.data.resolve(), 0, options.seconds, options.rounds
     )
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     metadata = run_metadata(plan.data, is_published=options.write_docs)
     results = measure(plan, ["Unisono", *options.peers])
     print(report.comparison(results))

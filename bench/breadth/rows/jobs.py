@@ -111,7 +111,7 @@ async def job_lookups(lab: Lab, n: int) -> None:
     for step, call in calls.items():
         with lab.timed(step, len(chosen)):
             assert all(map(call, chosen))
-    for state in "failed", "delayed", "reserved":
+    for state in "dead", "delayed", "reserved":
         with lab.timed(f"list the {state} jobs, of which there are none", 10):
             for _ in range(10):
                 assert not [*queue.jobs(state)]
