@@ -44,7 +44,7 @@ SYSTEMS: Final = {
     "Arq": "arq",
 }
 """The classes in `libraries`, and their columns."""
-FIRST_JOBS: Final = 500
+FIRST_JOBS: Final = 300
 SINGLE_JOBS: Final = 15
 START_SECONDS: Final = 0.1
 

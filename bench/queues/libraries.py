@@ -10,9 +10,9 @@ from functools import partial
 from typing import Any, Final, Protocol
 
 PADDING: Final = "x" * 100
-CONCURRENCY: Final = 32
+CONCURRENCY: Final = 64
 """The jobs in progress in one process, in the libraries that use asyncio."""
-DRAMATIQ_THREADS: Final = 8
+DRAMATIQ_THREADS: Final = 16
 DRAMATIQ_PREFETCH: Final = 128
 POLL_SECONDS: Final = 0.01
 """The longest pause of the workers that poll. Their defaults are 0.5 s and 1 s."""
