@@ -3,7 +3,6 @@
 import asyncio
 import os
 import time
-from collections.abc import Awaitable, Callable
 
 import unisono
 from bench.breadth.data import VALUE, batches, key
@@ -12,11 +11,6 @@ from tests.rigs.processes.programs import wait_until
 
 TTL_SECONDS_MIN = 5
 """The shortest TTL with which keys are told to expire together."""
-
-
-async def for_each(count: int, function: Callable[[int], Awaitable[object]]) -> None:
-    for batch in batches(count, 200):
-        await asyncio.gather(*map(function, batch))
 
 
 def inspect_and_restart(lab: Lab, unit: str, count: float) -> None:
@@ -36,14 +30,16 @@ def inspect_and_restart(lab: Lab, unit: str, count: float) -> None:
             lab.start_members(backup)
 
 
-async def fill_objects(lab: Lab, n: int, value: object, **options: float) -> None:
+async def fill_objects(lab: Lab, n: int, value: object, ttl: float | None = None) -> None:
     async def write(number: int) -> None:
-        await (await client.open(f"d{number}", unisono.Dict)).set("k", value, **options)
+        items = await client.open(f"d{number}", unisono.Dict)
+        await items.set("k", value, ttl=ttl)
 
     lab.start()
     async with unisono.connect(lab.url, **PATIENT) as client:
         with lab.timed("create a Dict", n):
-            await for_each(n, write)
+            for batch in batches(n, 200):
+                await asyncio.gather(*map(write, batch))
             lab.settle()
         with lab.timed("admin.objects, per object", n):
             await client.admin.objects()
@@ -58,23 +54,21 @@ async def large_objects(lab: Lab, n: int) -> None:
 
 @row(10_000, 100_000)
 async def objects_with_timers(lab: Lab, n: int) -> None:
-    """Dicts with one key each. In the end, they are made to expire at about the same time."""
-
-    async def shorten(number: int) -> None:
-        items = await client.open(f"d{number}", unisono.Dict)
-        await items.expire("k", max(due - time.monotonic(), TTL_SECONDS_MIN))
-
+    """Dicts with one key each. In the end, a quarter of the keys expire together."""
     await fill_objects(lab, n, VALUE, ttl=3600)
     async with unisono.connect(lab.url, **PATIENT) as client:
-        due = time.monotonic() + 1.2 * n * lab.results["create a Dict"]["unisono"]["wall"]
-        with lab.timed("change a TTL", n):
-            await for_each(n, shorten)
-        last = lab.open(f"d{n - 1}")
-        await asyncio.sleep(due - 1 - time.monotonic())
-        with lab.timed("expire, per object", n):
+        tables = [await client.open(f"d{number}", unisono.Dict) for number in range(n // 4)]
+        pace = lab.results["create a Dict"]["unisono"]["wall"]
+        due = time.monotonic() + 1.2 * pace * len(tables) + TTL_SECONDS_MIN
+        with lab.timed("change a TTL", len(tables)):
+            for batch in batches(len(tables), 200):
+                ttl = max(due - time.monotonic(), TTL_SECONDS_MIN)
+                await asyncio.gather(*(tables[number].expire("k", ttl) for number in batch))
+        await asyncio.sleep(due - time.monotonic())
+        with lab.timed("expire, per object", len(tables)):
             used = None
-            while used != (used := lab.store.admin.quota().used_bytes) or "k" in last:
-                await asyncio.sleep(1)
+            while used != (used := lab.store.admin.quota().used_bytes) or await tables[-1].count():
+                await asyncio.sleep(0.3)
 
 
 @row(500_000, 5_000_000)
