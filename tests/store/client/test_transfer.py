@@ -227,6 +227,25 @@ def test_an_interrupted_import_adds_each_job_once(
     assert list_values(source) == ["same"] * (1_001 - done) + ["appended", "other"]
 
 
+def test_a_later_export_of_a_queue_adds_no_job_twice_unasked(store: Store, target: Cluster) -> None:
+    source = store.connect_blocking(timeout=60)
+    jobs = source.open("q", Queue)
+    done, _, _ = jobs.put("done"), jobs.put("ready"), jobs.put("delayed", delay=3600)
+    assert load(target, export(source)) == (3, 0, 0)
+    store.advance(60)
+    assert load(target, export(source)) == (0, 3, 0), "only the time has passed"
+    jobs.discard(done)
+    jobs.put("new")
+    with pytest.raises(UsageError, match=r"2 records, first line 2: job .* an earlier import"):
+        load(target, data := export(source))
+    assert load(target, data, on_conflict="keep") == (1, 0, 2)
+    assert load(target, data) == (0, 3, 0)
+    assert list_values(target) == ["done", "ready", "delayed", "new"]
+    jobs.discard(next(jobs.jobs()))
+    assert load(target, export(source), on_conflict="overwrite") == (0, 0, 2)
+    assert list_values(target)[4:] == ["delayed", "new"]
+
+
 def test_a_copy_is_not_taken_for_the_job_that_had_its_id(source: Cluster) -> None:
     first = source.open("other", Queue).put("job") + 1
     data = "".join(job_lines(["same"], id=first + n // 500, created_at=7) for n in range(600))

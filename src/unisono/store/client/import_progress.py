@@ -5,6 +5,9 @@ since. A queue therefore keeps a *mark* for each of its latest imports: how many
 it has taken, and their digest. The command that adds jobs also moves the mark, provided that nobody
 else has. A repetition skips the longest run of jobs that matches a mark, so it also continues a
 file that has been corrected or extended further down.
+
+A later export of the same queue matches no mark, although it has many of the same jobs. A mark
+therefore also has the range of its file's IDs, and a job within it counts as a conflict.
 """
 
 from collections import Counter
@@ -15,7 +18,7 @@ from msgspec import msgpack
 
 from unisono._base.errors import UsageError
 from unisono.store.wire.export_format import ImportBatch, describe_row
-from unisono.store.wire.import_rows import DIFFERENT, NEW, SAME
+from unisono.store.wire.import_rows import DIFFERENT, NEW, SAME, JobImport
 from unisono.store.wire.plain_values import encode
 
 CONFLICTS_LISTED_MAX: Final = 100
@@ -68,12 +71,16 @@ class Tally:
         self.counts.update(verdicts)
         for at, verdict in enumerate(verdicts if DIFFERENT in verdicts else b""):
             if verdict == DIFFERENT and len(self.conflicts) < CONFLICTS_LISTED_MAX:
-                text = describe_row(
-                    batch.name, batch.kind, batch.rows[at][0] if batch.rows else None
-                )
-                self.conflicts.append(
-                    (batch.lines[at], text if batch.rows else f"limits of {text}")
-                )
+                self.conflicts.append((batch.lines[at], _describe_conflict(batch, at)))
+
+
+def _describe_conflict(batch: ImportBatch, at: int) -> str:
+    if not batch.rows:
+        return f"limits of {describe_row(batch.name, batch.kind, None)}"
+    text = describe_row(batch.name, batch.kind, (row := batch.rows[at])[0])
+    if isinstance(row, JobImport) and row.may_be_imported and row.key is None:
+        return f"job of {text}, which an earlier import may have added"
+    return text
 
 
 def summarize(tallies: list[Tally]) -> ImportReport:
@@ -92,6 +99,8 @@ class ImportMark(NamedTuple):
     last_id: int
     """The queue's last ID before that import began."""
     is_finished: bool
+    old_ids: tuple[int, ...] = ()
+    """The lowest and the highest ID that those jobs have in the file, if they have any."""
 
 
 class QueueProgress:
@@ -105,6 +114,7 @@ class QueueProgress:
         self._total: int | None = None
         """The number of the file's jobs, after the first pass."""
         self._count, self._hash = 0, blake2b(digest_size=16)
+        self._old_ids: tuple[int, ...] = ()
 
     @property
     def is_ambiguous(self) -> bool:
@@ -115,26 +125,31 @@ class QueueProgress:
         """Begin the second pass."""
         self._total, self._count, self._hash = self._count, 0, blake2b(digest_size=16)
         self._marks = [x._replace(is_finished=True) for x in self._marks if x != self._own]
-        self.tally = Tally(self._own.jobs)
+        self.tally, self._old_ids = Tally(self._own.jobs), ()
 
     def advance(self, batch: ImportBatch) -> ImportBatch:
         """Return the jobs of the next batch that have not been imported before."""
         marks = self._marks if self._total is None else ()
         for row in batch.rows:
             self._count += 1
-            self._hash.update(encode(row))
+            # What is left of a delay differs between any two exports.
+            self._hash.update(encode(row._replace(delay_ms=0) if row.id and row.delay_ms else row))
             for mark in marks:
                 if mark.jobs == self._count and mark.digest == self._hash.digest():
                     self._own, self.tally = mark, Tally(mark.jobs)
         start = max(len(batch.rows) - (self._count - self._own.jobs), 0)
+        if ids := [*self._old_ids, *(x.id for x in batch.rows if x.id)]:
+            self._old_ids = min(ids), max(ids)
+        rows = batch.rows[start:]
+        for low, high in (x.old_ids for x in self._marks if x.old_ids and x != self._own):
+            rows = [x._replace(may_be_imported=True) if low <= x.id <= high else x for x in rows]
         # The queue's newer jobs may be copies from this file whose IDs happen to be in it too.
-        rows = [x if x.id <= self._own.last_id else x._replace(id=0) for x in batch.rows[start:]]
+        rows = [x if x.id <= self._own.last_id else x._replace(id=0) for x in rows]
         return batch._replace(rows=rows, lines=batch.lines[start:])
 
     def move_mark(self) -> tuple[bytes, bytes]:
         """Return the queue's marks before and after the last batch."""
-        own = ImportMark(
-            self._count, self._hash.digest(), self._own.last_id, self._count == self._total
-        )
+        is_finished, last_id = self._count == self._total, self._own.last_id
+        own = ImportMark(self._count, self._hash.digest(), last_id, is_finished, self._old_ids)
         old, self._stored = self._stored, msgpack.encode([own, *self._marks][:MARKS_MAX])
         return old, self._stored

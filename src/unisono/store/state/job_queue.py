@@ -361,7 +361,7 @@ class QueueState(JobTable):
         if self._items.read(job.id) == job.value and self._row(job.id).created_at == job.created_at:
             return SAME
         if job.key is None or job.is_dead or not (line := self._list_holders(job.key)):
-            return NEW
+            return DIFFERENT if job.may_be_imported else NEW
         return SAME if self._items[line[-1]] == job.value else DIFFERENT
 
     @command(QueueCalls.restore)

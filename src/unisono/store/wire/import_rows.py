@@ -54,6 +54,8 @@ class JobImport(NamedTuple):
     created_at: Time
     due_at: Time
     started_at: Time
+    may_be_imported: bool = False
+    """Whether the import of another file has had jobs with IDs below and above this one."""
 
 
 def read_rows(columns: list[list[Any]], kind: type[T]) -> list[T]:

@@ -173,9 +173,7 @@ def _open_snapshot(
 
     if path.is_file():
         with storage_errors("read", path):
-            log = read_file(
-                lambda x: None if x[:1] in (OBJECT_TAG, IMAGE_TAG) else tables.append(x)
-            )
+            log = read_file(keep_tables)
         if not log.contents.entries:
             contents = log.contents._replace(chunks=cut_into_chunks(tables, MIB))
             return _replay(log._replace(contents=contents), None), read_file
