@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from functools import partial
 from itertools import count
 from math import inf
@@ -80,7 +80,7 @@ class LeaseState:
         """Whether ephemeral keys may depend on it, so that it is renewed without a hold."""
         self.holds: dict[Hold, None] = {}
         self.armed: dict[Hold, None] = {}
-        self.notices: set[object] = set()
+        self.notices: set[tuple[str, int]] = set()
         self.renewal_due = inf
         self.pending = self.answered = 0
         """The IDs of the renewal that is in flight, and of the last confirmed one."""
@@ -121,6 +121,8 @@ class Hold:
         self.on_loss = on_loss
         self.on_notices: Callable[[], object] | None = None
         """For an owner of several holdings, which looks for them in `LeaseState.notices`."""
+        self.numbers: Container[int] = ()
+        """The numbers of that owner's holdings."""
         self.key = key
         """The `(kind, number)` by which renewals report its loss, or the token of a lock."""
         self.loss = state.end_reason

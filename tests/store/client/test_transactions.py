@@ -157,6 +157,40 @@ async def test_transact_repeats_a_conflict_unless_that_cannot_help(shop: Shop) -
 
 
 @in_shop
+async def test_transact_repeats_a_read_of_a_key_that_comes_and_goes(shop: Shop) -> None:
+    runs = 0
+
+    async def claim(tx: Transaction) -> None:
+        nonlocal runs
+        await shop.stock.delete("claim")
+        assert await tx.get(shop.stock, "claim") is None
+        if (runs := runs + 1) < 4:
+            await shop.stock.set("claim", 0)
+        tx.set(shop.stock, "claim", runs)
+
+    await shop.cluster.transact(claim)
+    assert await shop.stock.get("claim") == 4
+
+
+@in_shop
+async def test_deadline_bounds_the_rest_of_a_handler_after_its_commit(shop: Shop) -> None:
+    async def handle() -> None:
+        async with shop.parcels.reserve(deadline=10) as job:
+            await shop.parcels.take_back(job)  # its notice must not end the rest
+            await shop.sell(job)
+            await asyncio.sleep(5)
+            await shop.stock.set("mailed", 1)
+            await asyncio.sleep(100)
+
+    job_id = await shop.parcels.put(Order("tea", 1))
+    with pytest.raises(LeaseLost, match="deadline has passed, but the job is finished"):
+        await handle()
+    assert await shop.stock.get_many(["sold", "mailed"]) == {"sold": 1, "mailed": 1}
+    assert await shop.parcels.get(job_id) is None
+    assert not any(each.holds for each in shop.cluster._session.core.keeper.leases)
+
+
+@in_shop
 async def test_only_one_attempt_commits_whoever_holds_the_job(shop: Shop) -> None:
     job_id = await shop.parcels.put(Order("tea", 1))
     (stale,) = await shop.parcels.take()

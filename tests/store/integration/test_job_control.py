@@ -23,6 +23,7 @@ from unisono import (
     Unavailable,
     UsageError,
     WaitStopped,
+    timeout,
 )
 from unisono._base.levels import Levels
 from unisono.store import limits
@@ -116,11 +117,18 @@ async def test_each_end_of_a_wait_differs_from_an_outage(
         blocks = lab.cluster.lock("report", **options), jobs.reserve(**options)
         return await asyncio.gather(*map(enter, blocks))
 
+    async def try_within_block() -> list[type[Exception]]:
+        with timeout(1):
+            return await try_all()
+
     await lab.cluster.lock("report").acquire()
     asyncio.get_running_loop().call_later(1, (stop := asyncio.Event()).set)
     assert await try_all(stop=stop) == [WaitStopped, WaitStopped]
     assert await try_all(timeout=0) == await try_all(timeout=1) == [LockBusy, QueueEmpty]
-    lab.members[1].kill()
+    assert await try_within_block() == [LockBusy, QueueEmpty]
+    asyncio.get_running_loop().call_later(0.5, lab.members[1].kill)
+    assert (await try_within_block())[1] == Unavailable
+    assert await try_within_block() == [Unavailable, Unavailable]
     assert await try_all(timeout=0) == await try_all(timeout=1) == [Unavailable, Unavailable]
 
 
@@ -302,6 +310,20 @@ def test_operator_frees_a_stuck_consumer(action: str) -> None:
         assert session is not None and not session.notices
 
     QueueCluster().run(scenario)
+
+
+@simulated
+async def test_renewals_stop_reporting_jobs_that_ended_before_they_heard_of_a_cancellation(
+    lab: QueueCluster, jobs: Queue[Any]
+) -> None:
+    await asyncio.gather(*map(jobs.put, range(4)))
+    for _ in range(3):
+        async with jobs.reserve() as job:
+            await jobs.cancel(job)
+    async with jobs.reserve():
+        await asyncio.sleep(5)
+        session = jobs._session.core.writer.session
+        assert session is not None and not session.notices
 
 
 @simulated

@@ -11,7 +11,6 @@ from typing import Generic
 from unisono._base.errors import (
     JobGone,
     LeaseLost,
-    QueueEmpty,
     UnisonoError,
     UsageError,
     WaitStopped,
@@ -85,7 +84,7 @@ class NextAttempt(Attempt, Generic[V]):
         ):
             if stop is not None and stop.is_set():
                 raise WaitStopped(f"gave up waiting for a job of queue {name!r}: {STOPPED}")
-            raise QueueEmpty(f"timed out waiting for a job of queue {name!r}: none is ready")
+            raise self._consumer.describe_emptiness()
         ((job, self._reservation),) = taken
         self._guard = self._reservation.shared.watch(self._reservation.ticket, self._deadline_ms)
         return job

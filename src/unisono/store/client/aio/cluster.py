@@ -156,8 +156,8 @@ class Cluster:
             What `function` returned in the transaction that has committed.
 
         Raises:
-            Conflict: If the conflicts outlast the timeout, or if running `function` again has not
-                changed the revisions that it requires.
+            Conflict: If the conflicts outlast the timeout, or if `function` calls
+                `Transaction.require`, and running it again has not changed any revision.
 
         Example:
             >>> stock = await cluster.open("stock", unisono.Dict[str, int])

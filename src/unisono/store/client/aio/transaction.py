@@ -79,6 +79,8 @@ class Transaction:
         self._jobs: dict[tuple[str, int], Reservation] = {}
         self._fences: dict[fences.Fence, None] = {}
         self._value_bytes = 0
+        self._has_requirement = False
+        """Whether it requires a revision that it has not read itself."""
 
     async def __aenter__(self) -> Self:
         if self._phase != "new":
@@ -109,7 +111,7 @@ class Transaction:
         if (stored := items._keys.encode_key(key)) in puts or stored in deletes:
             return items._decode_or(stored, default)(puts.get(stored))
         entry = await items.entry(key)
-        self.require(items, key, entry.revision if entry else 0)
+        self._require(items, key, entry.revision if entry else 0)
         return entry.value if entry else default
 
     def require(self, items: Dict[K, V], key: K, revision: int) -> None:
@@ -118,6 +120,10 @@ class Transaction:
         Raises:
             Conflict: If the transaction already requires another `revision` of the key.
         """
+        self._require(items, key, revision)
+        self._has_requirement = True
+
+    def _require(self, items: Dict[K, V], key: K, revision: int) -> None:
         required = self._open_keys(items)[0]
         (stored,) = items._encode_changes(require={key: revision})[0]
         if required.setdefault(stored, revision) != revision:
@@ -186,7 +192,7 @@ class Transaction:
         """Delete `job`, and commit only if it still exists, whoever holds it by then.
 
         However often the job runs, only one such transaction commits. The others raise `JobGone`.
-        The commit ends the reservation, and with it any deadline.
+        The commit ends the reservation. Only a deadline can still cancel an asyncio block.
 
         Args:
             job: A job from `Queue.consume`, `Queue.reserve` or `Queue.take`.
@@ -253,13 +259,13 @@ class Transaction:
         try:
             results = await self._session.write(to, TransactionCalls.commit, (steps,))
         except JobGone as error:
-            self._jobs[error.queue, error.job_id].on_gone()
+            self._jobs[error.queue, error.job_id].on_transaction()
             raise
         except (UsageError, PermissionDenied):
             await self._check_level()
             raise
         for reservation in self._jobs.values():
-            reservation.on_gone()
+            reservation.on_transaction()
         by_name: dict[bytes, Any] = dict(zip(parts, map(iter, results), strict=True))
         for kind, name, command, _ in steps:
             result = next(by_name[name])
@@ -295,7 +301,11 @@ async def transact(
                 check_finished("the function", result)
         except Conflict:
             required = {name: changes[0] for name, changes in transaction._keys.items()}
-            if required == previous or session.now() + 2 * pause >= deadline:
+            # A key that two runs have read as missing may have existed at both commits.
+            has_only_read = any(required.values()) and not transaction._has_requirement
+            if (
+                required == previous and not has_only_read
+            ) or session.now() + 2 * pause >= deadline:
                 raise
         else:
             return result

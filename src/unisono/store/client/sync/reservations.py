@@ -15,7 +15,14 @@ from itertools import islice
 from math import inf
 from typing import Any, Final, Generic, NoReturn
 
-from unisono._base.errors import CommitUnknown, LeaseLost, Unavailable, UnisonoError, UsageError
+from unisono._base.errors import (
+    CommitUnknown,
+    LeaseLost,
+    QueueEmpty,
+    Unavailable,
+    UnisonoError,
+    UsageError,
+)
 from unisono._base.holds import Hold
 from unisono.replication.levels import RAISE_ADVICE
 from unisono.store.client.decisions import (
@@ -68,11 +75,23 @@ class Consumer(Generic[V]):
         read, wait = self.session.read, QueueCalls.wait if others else QueueCalls.wait_alone
         if (seconds := end - self.session.now()) == inf:
             return read(wait, self.name, others, waits=True, stop=stop)
+        # Only an answer tells an empty queue from an outage. If an enclosing `timeout` block ends
+        # the wait, there is no time for one afterwards, so it has to come first.
+        ask = QueueCalls.find_ready
         if seconds > 0:
+            is_cut_short = (left := seconds_left()) is not None and left < seconds + 0.001
+            found = read(ask, self.name, others, stop=stop) if is_cut_short else None
+            if found is not None:
+                return found
             with suppress(Unavailable):
                 return read(wait, self.name, others, waits=True, timeout=seconds, stop=stop)
-        # Only an answer tells an empty queue from an outage.
-        return read(QueueCalls.find_ready, self.name, others, stop=stop)
+            if is_cut_short and not (seconds_left() or self.session.explain_unavailability()):
+                raise self.describe_emptiness()
+        return read(ask, self.name, others, stop=stop)
+
+    def describe_emptiness(self) -> QueueEmpty:
+        """Return the error for a wait that has run out although the cluster has answered."""
+        return QueueEmpty(f"timed out waiting for a job of queue {self.name!r}: none is ready")
 
     def take(
         self,
@@ -157,6 +176,9 @@ class SharedHold:
         self._session = session
         self._tickets: dict[int, tuple[LossGuard, float] | None] = dict.fromkeys(tickets)
         """The guard and the deadline of each ticket whose block is running."""
+        self._finished: set[int] = set()
+        """The tickets whose blocks have finished their jobs, and have only a deadline left."""
+        hold.numbers = self._tickets
         self._is_closed = False
         self._due = inf
         self._cancel_timer: Callable[[], object] = lambda: None
@@ -173,6 +195,7 @@ class SharedHold:
         """Undo `join` and `watch`. This is idempotent."""
         for ticket in tickets:
             self._tickets.pop(ticket, None)
+            self._finished.discard(ticket)
         if not self._tickets:
             self._is_closed = True
             if not self._tickets:
@@ -190,6 +213,13 @@ class SharedHold:
                 self._set_timer(due)
         return guard
 
+    def keep_deadline(self, ticket: int) -> bool:
+        """Let only its deadline interrupt a block. Return False if it has none."""
+        if (watched := self._tickets.get(ticket)) is None or watched[1] == inf:
+            return False
+        self._finished.add(ticket)
+        return True
+
     def _set_timer(self, due: float) -> None:
         self._cancel_timer()
         self._due = due
@@ -199,25 +229,37 @@ class SharedHold:
 
     def _on_timer(self) -> None:
         now, next_due = self._session.now(), inf
-        for guard, due in filter(None, [*self._tickets.values()]):
-            if due <= now:
-                guard.cancel("the deadline has passed")
-            else:
+        for ticket, (guard, due) in self._list_blocks():
+            if due > now:
                 next_due = min(next_due, due)
+            elif ticket in self._finished:
+                guard.cancel("the deadline has passed, but the job is finished")
+            else:
+                guard.cancel("the deadline has passed")
         self._set_timer(max(next_due, now + len(self._tickets) * DEADLINE_SECONDS_PER_BLOCK))
 
+    def _list_blocks(self) -> list[tuple[int, tuple[LossGuard, float]]]:
+        return [(ticket, each) for ticket, each in self._tickets.copy().items() if each]
+
     def _on_loss(self, reason: str) -> None:
-        for guard, _ in filter(None, [*self._tickets.values()]):
-            guard.cancel(reason)
+        for ticket, (guard, _) in self._list_blocks():
+            if ticket not in self._finished:
+                guard.cancel(reason)
 
     def is_taken_away(self, ticket: int) -> bool:
         """Return True if a renewal has reported that a job was cancelled or taken back."""
         return (QueueCalls.kind, ticket) in self.hold.state.notices
 
     def _on_notices(self) -> None:
-        for ticket, watched in [*self._tickets.items()]:
-            if watched and self.is_taken_away(ticket):
+        state = self.hold.state
+        for ticket in [number for kind, number in state.notices if kind == QueueCalls.kind]:
+            if (watched := self._tickets.get(ticket)) and ticket not in self._finished:
                 watched[0].cancel("it was cancelled or taken back")
+            elif not any(ticket in each.numbers for each in state.holds):
+                # Its job has ended before the notice came, which every renewal would repeat.
+                state.notices.discard((QueueCalls.kind, ticket))
+                name = self.destination.name
+                self._session.clean_up(RELEASE_UNTOUCHED, name, (ticket,), lease=state.id)
 
 
 class Reservation:
@@ -304,6 +346,13 @@ class Reservation:
         """Record that the deletion of the job has been committed."""
         self.is_gone = self._is_acknowledged = True
         self.end_with_success()
+
+    def on_transaction(self) -> None:
+        """Record that a transaction has deleted the job, or found it gone. Its block goes on."""
+        if self.shared.keep_deadline(self.ticket):  # or a hang would now be invisible and endless
+            self.is_gone = self._is_acknowledged = self._has_ended = True
+        else:
+            self.on_gone()
 
     def end_with_success(self) -> None:
         """Delete the job in the background, unless that is done or under way."""
