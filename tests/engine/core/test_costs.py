@@ -116,7 +116,7 @@ def count_calls(nodes: int) -> dict[str, float]:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("nodes", "calls_max"), [(3, 116), (5, 127)])
+@pytest.mark.parametrize(("nodes", "calls_max"), [(3, 113), (5, 124)])
 def test_calls_per_message(nodes: int, calls_max: int) -> None:
     calls = count_calls(nodes)
     assert 0 < sum(calls.values()) <= calls_max, calls
@@ -144,6 +144,6 @@ def count_bytecodes(nodes: int, senders: int) -> int:
 
 @pytest.mark.long
 @pytest.mark.skipif(sys.version_info >= (3, 12), reason="each version has its own bytecodes")
-@pytest.mark.parametrize(("senders", "bytecodes_max"), [(3, 4_950), (1, 3_890)])
+@pytest.mark.parametrize(("senders", "bytecodes_max"), [(3, 4_850), (1, 3_760)])
 def test_bytecodes_per_message(senders: int, bytecodes_max: int) -> None:
     assert 0 < count_bytecodes(3, senders) <= bytecodes_max

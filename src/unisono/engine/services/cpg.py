@@ -469,11 +469,12 @@ class Cpg(Service):
         """Deliver the multicasts in a run locally, and pass all else to `on_other`, in order."""
         events: list[tuple[Buffer, Buffer]] = []
         group: Group | None = None
+        routes = self.groups.routes
         for message in messages:
             data, route = message.payload, None
             if message.group == GROUP_SERVICES:
                 envelope = message.origin, len(data), data[:MCAST_BYTES].tobytes()
-                route = self.groups.routes.get(envelope) or self.groups.find_route(envelope, data)
+                route = routes.get(envelope) or self.groups.find_route(envelope, data)
             if group and (route is None or route[0] is not group):
                 self._notify_libcpg(group, events)
                 group, events = None, []

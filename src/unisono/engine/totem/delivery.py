@@ -49,22 +49,21 @@ class Delivery:
         Agreed messages wait behind a safe one, because both share one total order. Corosync members
         do not wait for safe messages.
         """
-        seq = store.delivered
+        seq, must_wait = store.delivered, self.syncing or self.waiting
         while seq != store.aru:
             seq = (seq + 1) & SEQ_MASK
             message = store.messages[seq]
             if message.guarantee and seq_less(store.safe_point, seq):
                 return
-            store.delivered, origin = seq, message.origin
-            if self.syncing or self.waiting:
+            store.delivered = seq
+            if must_wait:
                 self.waiting.append(message)
             elif (
                 message.complete is None
-                and not message.encapsulated
-                and origin not in self.assembler.partial
-                and (one := decode_single(message.datagram))
+                and message.origin not in self.assembler.partial
+                and (delivered := decode_single(message))
             ):
-                self._effects.append(Delivered(origin, one[0], one[1], message.ring, message.seq))
+                self._effects.append(delivered)
             else:
                 self._unpack(message)
 

@@ -402,7 +402,8 @@ class Leases:
         elif not self._tick_ns:
             # The delay takes the time in which we would measure the round trip, so estimate that,
             # or a majority on slow links would lose its quorum. The token may cross one only once.
-            self._round_trip_ns = min(2 * self._delay_ns, self._round_trip_ns_max)
+            delay_ns = 2 * self._delay_ns
+            self._round_trip_ns = min(delay_ns, self._round_trip_ns_max) if delay_ns else 0
             self._restart_timers(now)
 
     def _trust_members(self, now: Nanos) -> None:

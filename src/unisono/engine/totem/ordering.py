@@ -246,7 +246,7 @@ class Ordering:
         if recovery is None:
             store.release(seq_min(store.safe_point, store.delivered))
         backlog = self.backlog()
-        allowed = flow.allowance(token, backlog)
+        allowed = flow.allowance(token, backlog) if backlog or not is_settled else 0
         if not is_settled:
             resent = self._repair(token, store, allowed, now)
         messages: list[Mcast] = []
@@ -315,9 +315,9 @@ class Ordering:
         before the token. No later message overtakes the cargo, so it causes no gaps, and it never
         waits in a token that is held for acknowledgements.
         """
-        messages, size = [], 0
+        messages, size, successor = [], 0, self.successor
         for message in (*token.cargo, *new):
-            if message.system_from != self.successor or message.system_from == self._context.me:
+            if message.system_from != successor or successor == self._context.me:
                 messages.append(message)
                 size += len(message.datagram)
                 if message.guarantee == SAFE_WITH_ACKS:

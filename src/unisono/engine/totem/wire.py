@@ -7,6 +7,7 @@ exec/totempg.c). Every count is checked against the datagram's length before it 
 from collections.abc import Callable, Sequence
 from enum import IntEnum
 from struct import Struct
+from struct import error as StructError
 from typing import Final, NamedTuple, TypeAlias
 
 from unisono._base.errors import WireError
@@ -14,6 +15,7 @@ from unisono._base.event import event
 from unisono._base.ids import NO_RING, Buffer, NodeId, RingId, RingSeq
 from unisono._base.limits import NODES_MAX
 from unisono.engine.limits import DATAGRAM_BYTES_MAX, RTR_ENTRIES_MAX, TOKEN_BYTES_MAX
+from unisono.engine.ring_interface import Delivered
 
 # -- Ring messages ---------------------------------------------------------------------------------
 # Corosync defines orf_token, mcast, memb_merge_detect, memb_join, memb_commit_token and
@@ -270,17 +272,22 @@ def decode(datagram: Buffer, ring: RingId = NO_RING) -> RingMessage:
 
 def _check_length(datagram: Buffer, size: int, description: str) -> None:
     if len(datagram) < size:
-        raise WireError(f"truncated {description}: {len(datagram)} bytes, expected at least {size}")
+        raise _truncated(datagram, size, description)
+
+
+def _truncated(datagram: Buffer, size: int, description: str) -> WireError:
+    return WireError(f"truncated {description}: {len(datagram)} bytes, expected at least {size}")
 
 
 def decode_mcast(datagram: Buffer, ring: RingId) -> Mcast:
     """Decode an mcast as `decode` does, and raise `WireError` for any other message."""
-    if len(datagram) < MCAST_HEADER_BYTES:
-        _check_length(datagram, MCAST_HEADER_BYTES, "mcast")
-    (
-        start, encapsulated, origin, target, system_from, seq, this_seqno, rep, ring_seq, node_id,
-        guarantee,
-    ) = MCAST_LAYOUT.unpack_from(datagram)  # fmt: skip
+    try:
+        (
+            start, encapsulated, origin, target, system_from, seq, this_seqno, rep, ring_seq,
+            node_id, guarantee,
+        ) = MCAST_LAYOUT.unpack_from(datagram)  # fmt: skip
+    except StructError:
+        raise _truncated(datagram, MCAST_HEADER_BYTES, "mcast") from None
     if start != _MCAST_START:
         raise WireError(f"expected an mcast, got a header starting with {start.hex()}")
     if encapsulated != PLAIN and encapsulated != ENCAPSULATED:
@@ -477,7 +484,8 @@ def encode_mcast_header(message: Mcast) -> bytes:
         message.system_from,
         message.seq,
         message.this_seqno,
-        *message.ring,
+        message.ring.rep,
+        message.ring.seq,
         message.node_id,
         message.guarantee,
     )
@@ -677,16 +685,17 @@ def encode_single_header(group: bytes, length: int) -> bytes:
     return _SINGLE_LAYOUT.pack(_ONE_PART, length, 1, len(group)) + group
 
 
-def decode_single(datagram: Buffer) -> tuple[bytes, memoryview] | None:
-    """Return the group and payload of an mcast, or None unless it has this form and is valid."""
-    size = len(datagram)
-    if size < _NAME_START:
+def decode_single(message: Mcast) -> Delivered | None:
+    """Return the message in an mcast, or None unless the mcast has this form and is valid."""
+    size = len(datagram := message.datagram)
+    if size < _NAME_START or message.encapsulated:
         return None
     packet, length, groups, name_bytes = _SINGLE_LAYOUT.unpack_from(datagram, MCAST_HEADER_BYTES)
     name_end = _NAME_START + name_bytes
     if packet != _ONE_PART or groups != 1 or length != size - _PART_START or name_end > size:
         return None
-    return bytes(datagram[_NAME_START:name_end]), memoryview(datagram)[name_end:]
+    group, payload = bytes(datagram[_NAME_START:name_end]), memoryview(datagram)[name_end:]
+    return Delivered(message.origin, group, payload, message.ring, message.seq)
 
 
 # -- Leases ----------------------------------------------------------------------------------------
