@@ -97,9 +97,9 @@ the message. Both use Corosync's own libcpg over shared memory, and the daemons 
    requests from the ring. From here on, messages travel in runs, and one message is a run of one.
 2. **The driver submits the run** to {engine/core.py NodeCore.submit_run}, from
    {engine/driver/driver.py NodeDriver.submit_client_run} or, for a single request,
-   {engine/driver/driver.py NodeDriver.submit_client_event}. A message that is safe, or that may
-   have to wait for other clients, goes through {engine/core.py NodeCore.submit} and the fair queue
-   instead, and rejoins this path in step 4.
+   {engine/driver/driver.py NodeDriver.submit_client_event}. A message that is safe, that may have
+   to wait for other clients, or that arrives alone while the node is busy sending goes through
+   {engine/core.py NodeCore.submit} instead, and rejoins this path in step 4.
 3. **CPG adds its header**, with the group's name and the sender's PID, in {engine/services/cpg.py
    Cpg.encode_run}.
 4. **The message waits for the token.** {engine/totem/machine.py Totem.try_submit_all} has

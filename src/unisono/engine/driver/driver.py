@@ -173,9 +173,8 @@ class NodeDriver:
                 is_busy = self._is_running or self._is_scheduled
                 is_idle = not is_busy and now - self._sent_ns > BATCHING_IDLE_NS
                 if is_idle and (
-                    core.submit_run(request.client, (request.message,), now)
-                    if self._is_token_away
-                    else core.relay(request.client, request.message, now)
+                    (not self._is_token_away and core.relay(request.client, request.message, now))
+                    or core.submit_run(request.client, (request.message,), now)
                 ):
                     self._execute_effects(now)
                     return
