@@ -98,7 +98,8 @@ def test_ticks_do_not_grow_with_the_objects(
     simulate(work, directory=tmp_path)
 
 
-def check_upgrade(seed: int = 0, old: Levels = Levels(4, 5)) -> None:  # noqa: B008
+@pytest.mark.parametrize("level", [pytest.param(4, marks=pytest.mark.long), 5])
+def test_timers_stay_exact_across_an_upgrade(level: int) -> None:
     """Timers run out before, during and after the raise. One member has just lost the time."""
 
     async def work(members: Members) -> None:
@@ -110,22 +111,17 @@ def check_upgrade(seed: int = 0, old: Levels = Levels(4, 5)) -> None:  # noqa: B
                     await restart(members, node)
                     await asyncio.sleep(1)
             await asyncio.sleep(start + 14 - now())
-            assert find_member(members, 1).catalog.level == old.high
+            assert find_member(members, 1).catalog.level == level
             await client.admin.raise_level()
             await asyncio.sleep(0.5)
             for node in members.running:
                 assert len(find_member(members, node).key_expiry.tickers) == 1
 
     with (
-        patch.object(member, "LEVELS", old),
+        patch.object(member, "LEVELS", Levels(4, level)),
         patch.object(object_clocks, "CONVERSIONS_PER_ENTRY_MAX", 3),
     ):
-        simulate(work, seed=seed)
-
-
-@pytest.mark.parametrize("level", [pytest.param(4, marks=pytest.mark.long), 5])
-def test_timers_stay_exact_across_an_upgrade(level: int) -> None:
-    check_upgrade(old=Levels(4, level))
+        simulate(work)
 
 
 def check_member_that_has_caught_up(level: int) -> None:
