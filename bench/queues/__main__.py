@@ -26,6 +26,7 @@ from bench.applications.systems import (
     read_line,
 )
 from bench.pairs import ROUNDS, alternate
+from bench.queues.libraries import DRAMATIQ_PREFETCH
 from bench.queues.worker import map_counts
 from bench.results import ROOT, run_metadata, save
 from tests.rigs.processes.downloads import DOWNLOADS
@@ -45,6 +46,7 @@ SYSTEMS: Final = {
 }
 """The classes in `libraries`, and their columns."""
 FIRST_JOBS: Final = 300
+PREFETCHES_MIN: Final = 5
 SINGLE_JOBS: Final = 15
 START_SECONDS: Final = 0.1
 
@@ -85,7 +87,9 @@ class Workers:
 
     def measure_rate(self, workers: int, seconds: float) -> float:
         """Return the jobs per second from a backlog that lasted `seconds` in the last round."""
-        jobs = self._allot(max(FIRST_JOBS, round(self._rates.get(workers, 0) * seconds)))
+        # With a short backlog, Dramatiq's first workers would prefetch all of it.
+        least = PREFETCHES_MIN * DRAMATIQ_PREFETCH * workers * (self._library == "Dramatiq")
+        jobs = self._allot(max(FIRST_JOBS, least, round(self._rates.get(workers, 0) * seconds)))
         call(self._processes, [["put", jobs[n], jobs.stop, WORKERS] for n in range(WORKERS)])
         call(self._processes[:workers], [["start"]] * workers)
         times = sorted(handled_at for _, handled_at in self._finish(workers, jobs))
@@ -110,7 +114,7 @@ def start_servers(launcher: Launcher, library: str, plan: Plan) -> Servers:
     return start(plan.programs)._replace(library=client_libraries(plan.programs, LIBRARIES))
 
 
-def measure(plan: Plan, libraries: list[str]) -> report.Results:
+def measure(plan: Plan, libraries: list[str], only: str) -> report.Results:
     with ExitStack() as stack:
         systems = {}
         for each in libraries:
@@ -125,6 +129,7 @@ def measure(plan: Plan, libraries: list[str]) -> report.Results:
         return {
             row: report.collect(unit, alternate(systems, run, plan.rounds))
             for row, (unit, run) in rows.items()
+            if only in row
         }
 
 
@@ -133,6 +138,7 @@ def main() -> None:
     add, add_mode = parser.add_argument, parser.add_mutually_exclusive_group().add_argument
     add_mode("--write-docs", action="store_true", help="save the figures, and update the manual")
     add_mode("--peers", nargs="*", choices=[*SYSTEMS][1:], default=[*SYSTEMS][1:])
+    add("--only", default="", metavar="TEXT", help="repeat only the rows that contain this")
     add("--seconds", type=float, default=0.6, help="how long a backlog should last")
     add("--rounds", type=int, default=ROUNDS, help="number of rounds after the warm-up")
     add("--data", type=Path, default=DATA, help="parent of the data directories")
@@ -145,9 +151,14 @@ def main() -> None:
     )
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     metadata = run_metadata(plan.data, is_published=options.write_docs)
-    results = measure(plan, ["Unisono", *options.peers])
+    results = measure(plan, ["Unisono", *options.peers], options.only)
     print(report.comparison(results))
     if options.write_docs:
+        if options.only:
+            earlier = pages.read_published(benchmark="queues")["jobs"]
+            if earlier["commit"] != metadata["commit"] or earlier["rounds"] != plan.rounds:
+                raise SystemExit("bench: the other rows are of another commit or number of rounds")
+            results = earlier["queues"]["jobs"] | results
         peers = (each.replace("==", " ") for each in LIBRARIES)
         versions = [*find_versions(plan.programs, "PostgreSQL", "Redis"), *peers]
         save(metadata | {"rounds": plan.rounds, "versions": versions, "queues": {"jobs": results}})
