@@ -12,6 +12,8 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 import unisono
 from tests.engine.config import texts
 from tests.engine.core.test_node_core import Ring, Services, run_once
@@ -59,6 +61,8 @@ from unisono.store.server.gateway import budget
 from unisono.store.server.gateway.server import LIVENESS_INTERVAL_SECONDS
 from unisono.store.state.job_rows import back_off
 from unisono.store.wire.calls import Need, QueryType
+from unisono.store.wire.export_format import read_batches
+from unisono.store.wire.json_values import JSON_BYTES_MAX
 from unisono.store.wire.messages import FENCES_MAX, NAME_BYTES_MAX
 
 HUGE = 200 * MIB
@@ -719,6 +723,9 @@ OBJECTS: dict[str, Row | tuple[Row, ...]] = {
         ),
         Size(limits.JOBS_PER_STEP_MAX, int, transact, "too many jobs"),
     ),
+    "Line of an import, or value for unisono data set": Standalone(
+        JSON_BYTES_MAX, lambda _: import_long_lines()
+    ),
     "Keys that delete_prefix removes atomically": Ceiling(
         limits.KEYS_PER_STEP_MAX, delete_prefix, mark="long"
     ),
@@ -862,5 +869,13 @@ OBJECTS: dict[str, Row | tuple[Row, ...]] = {
         limits.PARTIES_REMEMBERED_MAX, count_passed_parties, far=200_000, mark="slow"
     ),
 }
+
+
+def import_long_lines() -> None:
+    record = '{"object": "n", "type": "Counter", "value": 1}'
+    assert len([*read_batches([record.ljust(JSON_BYTES_MAX)])]) == 1
+    with pytest.raises(UsageError, match="line 1: the line is too long"):
+        next(read_batches([record.ljust(JSON_BYTES_MAX + 1)]))
+
 
 TABLE = LOCAL_CLIENTS | REMOTE_CLIENTS | LINKS_AND_FILES | OBJECTS

@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
@@ -17,6 +18,7 @@ from tests.support.allocations import allocating_less_than
 from unisono import UsageError, admin, blocking
 from unisono._base.limits import MIB
 from unisono.blocking import Cluster, Counter, Dict, Queue, Set
+from unisono.store.limits import OPERATION_BYTES_MAX
 from unisono.store.server import queries
 from unisono.testing import Store
 
@@ -244,6 +246,21 @@ def test_a_later_export_of_a_queue_adds_no_job_twice_unasked(store: Store, targe
     jobs.discard(next(jobs.jobs()))
     assert load(target, export(source), on_conflict="overwrite") == (0, 0, 2)
     assert list_values(target)[4:] == ["delayed", "new"]
+
+
+def test_the_largest_values_come_back(source: Cluster, target: Cluster) -> None:
+    value, jobs = Random(0).randbytes(OPERATION_BYTES_MAX - 24), source.open("q", Queue)
+    source.open("d", Dict).set("k", value)
+    source.open("d", Dict).expire("k", 3600)
+    jobs.put(value)
+    with suppress(unisono.GiveUp), jobs.reserve():
+        raise unisono.GiveUp("x" * 5_000)
+    assert load(target, data := export(source)) == (2, 0, 0)
+    assert load(source, data) == load(target, data) == (0, 2, 0)
+    assert parse(export(target), "ttl", "id") == parse(data, "ttl", "id")
+    source.open("d", Dict).set("k", b"?" + value[1:])
+    assert load(source, data, on_conflict="overwrite") == (0, 1, 1)
+    assert source.open("d", Dict).get("k") == value
 
 
 def test_a_copy_is_not_taken_for_the_job_that_had_its_id(source: Cluster) -> None:

@@ -131,7 +131,7 @@ def check_seed(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     random, one, two, model = Random(seed), Replica(), Replica(), QueueModel()
     names = [*QueueState.list_commands(LEVELS.high), "put", "put", "reserve", "fail", "release"]
     names += "put_with_key", "put_with_key"
-    names.remove("restore")  # test_imports.py has it
+    names = [x for x in names if x not in ("restore", "stage")]  # the tests of imports have them
     if seed % 2:  # a successor needs a job with a key at the front
         names = [each for each in names if not each.startswith(("put", "follow_up"))]
         names += ["replace", "replace", "take", "take"] * 3 + ["cancel"]

@@ -31,6 +31,7 @@ from unisono.store.state.operations import Tick
 from unisono.store.state.timers import Timer, Timers
 from unisono.store.state.tracked_values import CLOSED_UNDO_LOG, Collection, Journal, Tracked
 from unisono.store.wire.calls import CommandType, Declaration, LockCalls, Need, QueryType
+from unisono.store.wire.import_rows import HEAD_BYTES, Valued, join_value
 from unisono.store.wire.payloads import Failure, Run, split_run, split_runs
 from unisono.store.wire.plain_values import are_atom_types, decode, decode_unchecked, encode
 
@@ -305,6 +306,19 @@ class ObjectState(Tracked):
         """Raise QuotaExceeded if the object is about to grow although the quota is used up."""
         if growth > 0 and self._context.is_full:
             raise QuotaExceeded(self._context.refusal)
+
+    def _stage(self, head: bytes) -> None:
+        """Keep the head of a value for an import. It is in the image only until `_unstage`."""
+        if type(head) is not bytes or len(head) != HEAD_BYTES:
+            raise UsageError("the rows of the import are malformed")
+        self._require_room(HEAD_BYTES)
+        vars(self)["_staged"] = head
+
+    def _unstage(self, rows: list[Valued]) -> list[Valued]:
+        """Return the rows of an import with their whole values. Raises UsageError."""
+        if not any(row.digest for row in rows):
+            return rows
+        return [*map(partial(join_value, vars(self).pop("_staged", b"")), rows)]
 
     # -- changes that no client asks for -----------------------------------------------------------
 

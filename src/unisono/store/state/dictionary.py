@@ -54,7 +54,15 @@ from unisono.store.wire.calls import (
     ScanPage,
     as_row,
 )
-from unisono.store.wire.import_rows import DIFFERENT, NEW, SAME, KeyImport, read_rows, select_rows
+from unisono.store.wire.import_rows import (
+    DIFFERENT,
+    NEW,
+    SAME,
+    KeyImport,
+    has_value,
+    read_rows,
+    select_rows,
+)
 from unisono.store.wire.keys import (
     HEADER,
     NO_EXPIRY,
@@ -737,18 +745,24 @@ class DictState(ObjectState):
         if (value := self._items.read(row.key, _VALUE_START)) is None:
             return NEW
         expires = self._items.read_cells(row.key)[_LEASE] != UNSET  # a TTL has the same column
-        return SAME if value == row.value and expires == (row.ttl_ms is not None) else DIFFERENT
+        return SAME if has_value(row, value) and expires == (row.ttl_ms is not None) else DIFFERENT
+
+    @command(DictCalls.stage)
+    def stage(self, head: bytes) -> None:
+        """Keep the head of a large value for the next `restore`."""
+        self._stage(head)
 
     @command(DictCalls.restore)
     def restore(self, columns: Columns, policy: str) -> bytes:
         """Write the keys that `policy` selects in one revision, and return as `compare` does."""
-        verdicts = bytes(map(self._compare_row, rows := read_rows(columns, KeyImport)))
+        rows = self._unstage(read_rows(columns, KeyImport))
+        verdicts = bytes(map(self._compare_row, rows))
         rows, expiries = select_rows(rows, verdicts, policy), dict[StoredKey, Expiry]()
-        for key, _, ttl_ms in rows:
+        for key, _, ttl_ms, _ in rows:
             if ttl_ms is not None or DIFFERENT in verdicts:
                 expiries[key] = NO_EXPIRY if ttl_ms is None else ttl_ms, None
         self._charge_keys(len(verdicts), len(expiries))
-        self._commit({key: value for key, value, _ in rows}, expiries)
+        self._commit({row.key: row.value for row in rows}, expiries)
         return verdicts
 
     # -- the catalog's view ------------------------------------------------------------------------

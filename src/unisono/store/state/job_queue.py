@@ -48,6 +48,7 @@ from unisono.store.wire.import_rows import (
     NEW,
     SAME,
     JobImport,
+    has_value,
     read_rows,
     select_rows,
 )
@@ -358,16 +359,23 @@ class QueueState(JobTable):
             validate_key(job.key)
         if job.interruptions > job.attempt:
             raise UsageError("a job cannot have more interruptions than attempts")
-        if self._items.read(job.id) == job.value and self._row(job.id).created_at == job.created_at:
+        value = self._items.read(job.id)
+        if value and has_value(job, value) and self._row(job.id).created_at == job.created_at:
             return SAME
         if job.key is None or job.is_dead or not (line := self._list_holders(job.key)):
             return DIFFERENT if job.may_be_imported else NEW
-        return SAME if self._items[line[-1]] == job.value else DIFFERENT
+        return SAME if has_value(job, self._items[line[-1]]) else DIFFERENT
+
+    @command(QueueCalls.stage)
+    def stage(self, head: bytes) -> None:
+        """Keep the head of a large value for the next `restore`."""
+        self._stage(head)
 
     @command(QueueCalls.restore)
     def restore(self, columns: Columns, policy: str, old_marks: bytes, marks: bytes) -> bytes:
         """Add the jobs that `policy` selects, move the marks, and return as `compare` does."""
-        verdicts = bytes(map(self._compare_job, jobs := read_rows(columns, JobImport)))
+        jobs = self._unstage(read_rows(columns, JobImport))
+        verdicts = bytes(map(self._compare_job, jobs))
         keys = [job.key for job in jobs if job.key is not None]
         if type(marks) is not bytes or len(marks) > MARKS_BYTES_MAX or len({*keys}) < len(keys):
             raise UsageError("the rows of the import are malformed")

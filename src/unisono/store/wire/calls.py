@@ -150,6 +150,7 @@ class DictCalls:
 
     dump: QueryType[tuple[Any], DumpPage] = QueryType(Need.READ, level=6, feature="an export")
     compare: QueryType[tuple[Columns], bytes] = QueryType(Need.READ, level=6, feature="an import")
+    stage: CommandType[tuple[bytes], None] = CommandType(level=6)
     restore: CommandType[tuple[Columns, str], bytes] = CommandType(level=6)
 
 
@@ -287,6 +288,7 @@ class QueueCalls:
     imports: QueryType[tuple[()], tuple[bytes, int]] = QueryType(
         Need.READ, level=6, feature="an import"
     )
+    stage: CommandType[tuple[bytes], None] = CommandType(level=6)
     restore: CommandType[tuple[Columns, str, bytes, bytes], bytes] = CommandType(level=6)
 
 

@@ -1,8 +1,12 @@
 """The rows that an import sends to an object, and what the object makes of each.
 
 Rows travel as columns, which take far less time to check and to decode.
+
+A value of nearly the largest size does not fit into a request together with its row. Its *head*
+is therefore staged in the object first, and the row has the rest and a digest of the whole.
 """
 
+from hashlib import sha256
 from typing import Annotated, Any, Final, NamedTuple, TypeAlias, TypeVar
 
 from msgspec import Meta, ValidationError, convert
@@ -16,6 +20,8 @@ NEW, SAME, DIFFERENT = range(3)
 POLICIES: Final = "fail", "overwrite", "keep"
 """What to do about a row that is `DIFFERENT`."""
 MARKS_BYTES_MAX: Final = 512
+HEAD_BYTES: Final = 4_096
+"""More than the marks, the last error and the other fields of a row take."""
 
 Milliseconds: TypeAlias = Annotated[int, Meta(ge=0, le=limits.TTL_SECONDS_MAX * 1000)]
 Attempts: TypeAlias = Annotated[int, Meta(ge=1, le=limits.JOB_ATTEMPTS_MAX)]
@@ -34,6 +40,7 @@ class KeyImport(NamedTuple):
     key: Any
     value: bytes
     ttl_ms: Milliseconds | None
+    digest: bytes = b""
 
 
 class JobImport(NamedTuple):
@@ -56,6 +63,31 @@ class JobImport(NamedTuple):
     started_at: Time
     may_be_imported: bool = False
     """Whether the import of another file has had jobs with IDs below and above this one."""
+    digest: bytes = b""
+
+
+Valued = TypeVar("Valued", KeyImport, JobImport)
+
+
+def split_value(row: Valued) -> tuple[bytes, Valued]:
+    """Return the head of a value, which is empty unless it has to be staged, and the new row."""
+    if len(value := row.value) < limits.OPERATION_BYTES_MAX - 4 * HEAD_BYTES:
+        return b"", row
+    return value[:HEAD_BYTES], row._replace(value=value[HEAD_BYTES:], digest=sha256(value).digest())
+
+
+def has_value(row: KeyImport | JobImport, value: bytes) -> bool:
+    """Return True if a row stands for a value."""
+    return sha256(value).digest() == row.digest if row.digest else value == row.value
+
+
+def join_value(head: bytes, row: Valued) -> Valued:
+    """Undo `split_value`. Raises UsageError if the head is that of another value."""
+    if not row.digest:
+        return row
+    if len(value := head + row.value) > limits.OPERATION_BYTES_MAX or not has_value(row, value):
+        raise UsageError("another import has changed the object, or it has been deleted")
+    return row._replace(value=value, digest=b"")
 
 
 def read_rows(columns: list[list[Any]], kind: type[T]) -> list[T]:

@@ -36,7 +36,7 @@ from unisono.store.wire.calls import (
 )
 from unisono.store.wire.export_files import ExportFile, File, ImportFile
 from unisono.store.wire.export_format import ImportBatch
-from unisono.store.wire.import_rows import DIFFERENT, NEW, POLICIES, SAME
+from unisono.store.wire.import_rows import DIFFERENT, NEW, POLICIES, SAME, split_value
 
 if TYPE_CHECKING:
     from unisono.store.client.sync.session import Session
@@ -155,8 +155,14 @@ class _Import:
             batch, tally = queue.advance(batch), queue.tally
         if not batch.rows:
             return
-        calls, columns = _CALLS[batch.kind], [*map(list, zip(*batch.rows, strict=True))]
+        calls, rows, head = _CALLS[batch.kind], batch.rows, b""
+        if len(rows) == 1 and hasattr(calls, "stage"):  # a large value has a batch to itself
+            head, row = split_value(rows[0])
+            rows = [row]
+        columns = [*map(list, zip(*rows, strict=True))]
         if self._is_writing:
+            if head:
+                session.command(calls.stage, name, (head,), alone=True)
             arguments = columns, self._policy, *(queue.move_mark() if queue else ())
             call = session.command(calls.restore, name, arguments, alone=True)
         else:
