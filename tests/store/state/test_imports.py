@@ -7,7 +7,8 @@ import pytest
 
 from tests.store.state.test_job_queue import Replica
 from tests.support.cases import fuzzed
-from unisono.store.wire.import_rows import JobImport
+from unisono.store.limits import OPERATION_BYTES_MAX
+from unisono.store.wire.import_rows import JobImport, split_value
 from unisono.store.wire.payloads import Failure
 
 
@@ -44,3 +45,18 @@ def test_imported_jobs_run_like_others_and_a_refusal_changes_nothing(seed: int) 
             replica, marks = replica.copy(), replica.queue.import_marks
             assert replica.queue.import_marks == marks
     assert len(outcomes) == 4
+
+
+def test_staged_head_is_charged_survives_a_transfer_and_fits_only_its_own_value() -> None:
+    value = Random(0).randbytes(OPERATION_BYTES_MAX)
+    head, job = split_value(JobImport(None, value, 0, False, 0, 1, 0, 0, 0, 0, 0, b"", 0, 0, 0))
+    replica, call = Replica(), ([[each] for each in job], "fail", b"", b"mark")
+    replica.run(1, "stage", (head[::-1],))
+    assert replica.queue.measure() == len(head)
+    assert "another import" in replica.run(1, "restore", call)[0]
+    assert replica.queue.measure() == 0
+    replica.run(1, "stage", (head,))
+    replica = replica.copy()
+    assert replica.run(1, "restore", call) == [b"\0"]
+    stored = replica.get(1)
+    assert stored is not None and stored.value == value

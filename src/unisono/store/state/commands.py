@@ -200,6 +200,8 @@ class ObjectState(Tracked):
     commands: ClassVar[dict[str, CommandSpec]] = {}
     queries: ClassVar[dict[str, QuerySpec]] = {}
     _context: CommandContext
+    _staged = b""
+    """The head of a value that is being imported. It is in the image only in the meantime."""
 
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
@@ -308,7 +310,6 @@ class ObjectState(Tracked):
             raise QuotaExceeded(self._context.refusal)
 
     def _stage(self, head: bytes) -> None:
-        """Keep the head of a value for an import. It is in the image only until `_unstage`."""
         if type(head) is not bytes or len(head) != HEAD_BYTES:
             raise UsageError("the rows of the import are malformed")
         self._require_room(HEAD_BYTES)

@@ -776,7 +776,7 @@ class DictState(ObjectState):
 
     def measure(self) -> int:
         """Return the approximate memory of the keys, their leases and their timers."""
-        size = self._items.memory_bytes
+        size = self._items.memory_bytes + len(self._staged)
         if self.timers.count:
             size += self.timers.measure()
         if self._leased.size_bytes:

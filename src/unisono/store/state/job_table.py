@@ -72,7 +72,7 @@ class JobTable(ObjectState):
 
     def measure(self) -> int:
         """Return the approximate memory of the jobs and their timers."""
-        size = self._items.memory_bytes + self._rows.memory_bytes
+        size = self._items.memory_bytes + self._rows.memory_bytes + len(self._staged)
         size += self._keys.memory_bytes + self._key_holders.memory_bytes
         size += _MOVED_JOB_BYTES * len(self.indexes.moved)
         return size + JOB_OVERHEAD_BYTES * len(self._items) + self.timers.measure()
