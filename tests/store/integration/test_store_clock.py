@@ -124,6 +124,51 @@ def test_timers_stay_exact_across_an_upgrade(level: int) -> None:
         simulate(work)
 
 
+@pytest.mark.parametrize("kills_all", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_timers_stay_exact_if_a_crash_interrupts_the_conversion(
+    kills_all: bool, tmp_path: Path
+) -> None:
+    async def work(members: Members) -> None:
+        ttls = [11 + number / 8 for number in range(OBJECTS)]
+        async with members.connect() as client, expect_expiry(client, ttls):
+            with patch.object(member, "LEVELS", LEVELS):
+                for node in members.cluster.nodes:
+                    await restart(members, node)
+                    await asyncio.sleep(0.5)
+                first = find_first_node(members)
+                clock = find_member(members, first).catalog.objects.clock
+                raising = asyncio.create_task(client.admin.raise_level())
+                while clock.count < OBJECTS // 4:
+                    await asyncio.sleep(0.0001)
+                assert clock.count < OBJECTS // 2
+                await restart(members, *(members.cluster.nodes if kills_all else [first]))
+                await asyncio.gather(raising, return_exceptions=True)
+            await asyncio.sleep(2)
+            for node in members.running:
+                assert len(find_member(members, node).key_expiry.tickers) == 1
+
+    with (
+        patch.object(member, "LEVELS", Levels(4, 5)),
+        patch.object(object_clocks, "CONVERSIONS_PER_ENTRY_MAX", 1),
+    ):
+        simulate(work, directory=tmp_path)
+
+
+@pytest.mark.parametrize("size", [3, 5])
+def test_new_timer_is_punctual_although_no_member_knows_the_time(size: int, tmp_path: Path) -> None:
+    """All hosts have rebooted while another object had a timer."""
+
+    async def work(members: Members) -> None:
+        await (await members.running[1].open("other", Dict)).set("key", 1, ttl=3600)
+        await asyncio.sleep(1)
+        with patch.object(Ticker, "_boot", "next"):
+            await restart(members, *members.cluster.nodes)
+            async with expect_expiry(members.running[1], [0.1]):
+                pass
+
+    simulate(work, size, tmp_path)
+
+
 def check_member_that_has_caught_up(level: int) -> None:
     """The first member executes a tick 3 s late, and has a reason to send one right away."""
 
@@ -156,7 +201,7 @@ def check_member_that_has_caught_up(level: int) -> None:
 
 MUTANTS = {
     5: (ObjectClocks, "on_changed", " and ticker.knows_time", ""),
-    6: (Ticker, "_delay", "rank + len(first)", "rank"),
+    6: (Ticker, "_delay", " + self._head_start", ""),
 }
 
 

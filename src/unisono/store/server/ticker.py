@@ -28,8 +28,11 @@ TICKS_PER_COMMIT_MAX: Final = 8
 """How often a tick is then repeated, so that short steps can keep up with the writers."""
 RANK_SECONDS: Final = 0.1
 RANKS_MAX: Final = 5
-HANDOVER_SECONDS: Final = 1.0
-"""How long a member that has just loaded a clock waits for a member that knows the time."""
+HANDOVER_SECONDS: Final = 0.9
+"""How long a member that has just loaded a clock waits for a member that knows the time.
+
+If there is none, new timers start this late, which must be less than a second.
+"""
 IDLE_SECONDS: Final = 1.0
 """A ticker without timers waits for a tick that is due within this time, as more may follow."""
 RECENT_SECONDS: Final = 0.2
@@ -103,7 +106,7 @@ class Ticker:
             return
         now = self._now()
         if self._is_new:
-            self._is_new, self._not_before = False, now + HANDOVER_SECONDS
+            self._is_new, self._not_before = False, now + HANDOVER_SECONDS - self._head_start
             self._checkpoint_seconds = FIRST_CHECKPOINT_SECONDS
             self._checkpoint_at = now + FIRST_CHECKPOINT_SECONDS
         if self._examined_tick_id != self._tick_id:
@@ -183,7 +186,13 @@ class Ticker:
         first = self._catalog.participants[:RANKS_MAX]
         client = self._driver.core.client.id
         rank = first.index(client) if client in first else RANKS_MAX
-        return RANK_SECONDS * (rank if self.knows_time else rank + len(first))
+        return RANK_SECONDS * rank + self._head_start
+
+    @property
+    def _head_start(self) -> float:
+        """The part of `_delay` that this member leaves to those that know the time."""
+        ranks = 0 if self.knows_time else min(len(self._catalog.participants), RANKS_MAX)
+        return RANK_SECONDS * ranks
 
     def _on_timer(self) -> None:
         is_due = self._find_due() <= self._now() + 0.001
