@@ -106,4 +106,6 @@ def test_blocking_call_leaves_renewals_to_the_thread(tmp_path: Path) -> None:
     with blocking.embedded("costs", data_dir=tmp_path) as cluster, cluster.lock("report") as lock:
         lock.check()  # opens the connection for renewals
         get = partial(cluster.open("items", blocking.Dict).get, "a")
-        assert min(trace_calls(get).count("socket.recv_into") for _ in range(200)) == 1
+        reads = [trace_calls(get).count("socket.recv_into") for _ in range(200)]
+        # A caller that the scheduler has held up finds that the thread has read its reply.
+        assert min(filter(None, reads)) == 1
