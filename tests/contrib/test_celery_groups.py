@@ -83,7 +83,25 @@ def test_refusal_reaches_the_caller(app: Celery, jobs: Any) -> None:
     for size in 11, 300:
         with pytest.raises(OperationalError, match="maximum 10"):
             group(app.signature("add", [number]) for number in range(size))()
-        assert 1 <= jobs.purge() <= 10
+        assert jobs.purge() == 10
+
+
+def test_batch_may_exceed_the_limit_of_a_queue_that_is_being_drained(
+    app: Celery, jobs: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    jobs.set_limits(jobs_max=10)
+    is_built, send, put, taken = threading.Event(), Outbox._send, blocking.Queue.put, list[int]()
+    monkeypatch.setattr(Outbox, "_send", lambda *x: is_built.wait(60) and send(*x))
+    monkeypatch.setattr(
+        blocking.Queue, "put", lambda *x, **y: (put(*x, **y), taken.append(jobs.purge()))
+    )
+
+    def build() -> Iterator[Any]:
+        yield from (app.signature("add", [number]) for number in range(40))
+        is_built.set()
+
+    group(build())()
+    assert sum(taken) + jobs.count() == 40
 
 
 def test_sends_that_depend_on_the_caller_are_not_deferred(

@@ -10,7 +10,6 @@ The thread sends what it has at once, since a group's generator may wait for its
 import threading
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from contextvars import ContextVar
 from functools import wraps
 from math import inf
@@ -105,12 +104,16 @@ class Outbox:
 
     def _send(self, cluster: blocking.Cluster, batch: list[Message]) -> None:
         if len(batch) > 1 and self._has_transactions:
-            with suppress(blocking.UsageError):  # if not for the format level, it recurs below
+            try:
                 with cluster.transaction() as transaction:
                     for queue, data, priority in batch:
                         transaction.put(queue, data, priority=priority)
+            except blocking.UsageError:  # if not for the format level, it recurs below
+                self._has_transactions = False
+            except blocking.QuotaExceeded:  # they may fit one by one, as workers make room
+                pass
+            else:
                 return
-            self._has_transactions = False
         for queue, data, priority in batch:
             queue.put(data, priority=priority)
 
