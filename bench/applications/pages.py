@@ -48,7 +48,8 @@ def render_breadth(records: dict[str, Any]) -> dict[str, str]:
     """Return the blocks that show rows of `bench.breadth`."""
     rows = {name: record["breadth"][name] for name, record in records.items()}
     machines = sorted({f"\nMeasured on {describe_machine(each)}.\n" for each in records.values()})
-    blocks = {"worst": breadth.worst_rows(rows) + "".join(machines)}
+    scope = f"\nThe table is chosen from {len(rows)} measured rows, not from all of them.\n"
+    blocks = {"worst": breadth.worst_rows(rows) + scope + "".join(machines)}
     for name in rows.keys() & {"celery-groups"}:
         blocks[name] = f"{breadth.by_size(rows[name])}\n{describe_run(records[name])}"
     return blocks if rows else {}

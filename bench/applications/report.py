@@ -165,6 +165,12 @@ def comparison(results: Results) -> str:
         elif row not in DETAILS:
             speeds = ("" if x.startswith(CURRENT) else describe_speed(result, x) for x in systems)
             lines.append([f"*{CURRENT} is*", *speeds])
+        if BLOCKING in systems:
+            speeds = (
+                "" if x.startswith(CURRENT) else describe_speed(result, x, BLOCKING)
+                for x in systems
+            )
+            lines.append(["*one job at a time, it is*", *speeds])
         if LEASED in systems and row not in DETAILS:
             speeds = ("" if x == LEASED else describe_speed(result, x, LEASED) for x in systems)
             lines.append(["*with the lease, it is*", *speeds])
