@@ -37,6 +37,7 @@ def cluster(tmp_path: Path, number: int, **more: float) -> Iterator[Sequence[blo
     ]
     with ExitStack() as stack, ThreadPoolExecutor(number) as threads:
         list(threads.map(stack.enter_context, nodes))
+        nodes[0].admin.end_lock_delay()  # with these timeouts, it would last about 90 s
         yield nodes
 
 
@@ -106,7 +107,6 @@ def test_timeout_interrupts_a_blocked_call(node: blocking.Cluster) -> None:
 @pytest.mark.long
 def test_partitioned_lock_holder_fails_its_next_check(tmp_path: Path) -> None:
     with cluster(tmp_path, 2, lease=3) as (one, two):
-        one.admin.end_lock_delay()  # with this lease, it would last about 90 s
         lock = one.lock("report")
         held = lock.__enter__()
         held.check()
