@@ -41,7 +41,7 @@ TESTED_ELSEWHERE = {
 """Expensive campaigns whose generators have a smoke test beside them, as do all that need root."""
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "campaign",
     [each for each in CAMPAIGNS if each.name not in TESTED_ELSEWHERE and "root" not in each.needs],

@@ -214,7 +214,7 @@ def test_each_check_detects_its_fault(fault: str, folder: Path, tmp_path: Path) 
     assert not processes_of(folder)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "number"), [([], signal.SIGINT), (["store"], signal.SIGTERM)], ids=["int", "term"]
 )

@@ -182,7 +182,7 @@ def test_table_has_every_command_that_reaches_a_member() -> None:
     assert missing == {"view", "auth keyring install", "auth keyring remove"}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_commands_agree_over_tls_and_beside_the_member() -> None:
     for module in filter(None, (each.module for each in COMMANDS.values())):
         import_module(module)  # saves each forked process the imports

@@ -42,7 +42,7 @@ def _all_up(directory: Path, count: int) -> bool:
     return sum(link["up"] and link["latency_us"] > 0 for link in links) == count
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_status_shows_links_and_exits_with_2_on_key_mismatch(tmp_path: Path) -> None:
     network = free_network(3)
     text = configuration(3, network, make_key(tmp_path))

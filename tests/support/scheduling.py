@@ -74,7 +74,6 @@ LONGEST: Final = (
     "tests/interop/fencing/test_pacemaker_guests.py",
     "tests/interop/sam/test_sam.py",
     "tests/interop/engine/test_faults.py",
-    "tests/interop/engine/test_cmap_keys.py",
     "tests/interop/ais/test_ais.py",
 )
 """Files that take long for their number of tests. They start first, so that none is left last."""

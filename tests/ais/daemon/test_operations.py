@@ -107,6 +107,7 @@ def run_store(*arguments: object) -> None:
     assert admin_command.run([*map(str, arguments)]) == 0
 
 
+@pytest.mark.slow
 def test_full_stop_and_recovery(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
     site.start(0, 1, 2)
     backup = site.rings[0].directory / "backup"

@@ -147,6 +147,7 @@ def test_users_are_isolated_across_nodes(cluster: UnprivilegedNodes) -> None:
         cluster.wait_for(2, f"res=deny uid={stranger}", "audit.log")
 
 
+@pytest.mark.slow
 def test_operator_sees_objects_and_host_names_that_may_change(cluster: UnprivilegedNodes) -> None:
     def run(*arguments: str | Path) -> str:
         argv = [PROGRAM.removesuffix("-aisd"), *arguments]

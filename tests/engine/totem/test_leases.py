@@ -261,7 +261,7 @@ def test_idle_paths_show_which_end_is_too_narrow(deployment: Deployment, directi
     assert_survivors(cluster, 2, 3)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["loss 3 0.4", "mtu 3 300"])
 def test_fault_shorter_than_the_token_timeout_removes_no_node(fault: str) -> None:
     cluster = formed(3, Deployment("knet", token_ms=10_000))

@@ -156,7 +156,7 @@ def test_records_stay_while_a_host_has_the_previous_level() -> None:
     play(script, ALL, kind=ModelCluster)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_work_does_not_follow_16000_deleted_vms() -> None:
     """Count the decisions of a round of monitoring, and the records that a start transfers."""
 

@@ -6,6 +6,8 @@ import signal
 from pathlib import Path
 from random import Random
 
+import pytest
+
 from tests.interop.requirements import skip_without
 from tests.rigs.namespaces.conf import CONF_PATH
 from tests.rigs.namespaces.ring import UNISONO, MakeLab
@@ -54,6 +56,7 @@ def spell(secret: bytes) -> list[bytes]:
     return [secret[:24], secret[:24].hex().encode(), base64.b64encode(secret[:24])]
 
 
+@pytest.mark.slow
 def test_bundle_has_the_diagnosis_and_the_dumps_but_no_secret(make_lab: MakeLab) -> None:
     skip_without("sos")
     crypto = {"crypto_cipher": None, "crypto_hash": None}

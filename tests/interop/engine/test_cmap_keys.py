@@ -115,6 +115,7 @@ def _is_covered(difference: tuple[str, str], row: tuple[str, str]) -> bool:
     return bool(re.fullmatch(row[0], difference[0])) and difference[1].startswith(row[1])
 
 
+@pytest.mark.slow
 def test_cmap_differs_from_corosync_only_as_documented(make_lab: MakeLab) -> None:
     rows = _documented_differences()
     unexplained, used = {}, set()

@@ -45,6 +45,7 @@ def test_manual_gives_a_reason_for_each_known_difference() -> None:
     assert sorted(cases) == sorted(KNOWN)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [7, 14])
 def test_generated_history_differs_only_as_listed(seed: int) -> None:
     events = play(generate(seed))

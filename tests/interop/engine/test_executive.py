@@ -147,6 +147,7 @@ def test_blocked_tools_fail_when_daemon_dies(make_lab: MakeLab, kind: str) -> No
     assert all(tool.wait(SECONDS_MAX) for tool in tools)
 
 
+@pytest.mark.slow
 @BOTH_DAEMONS
 def test_client_that_sends_without_reading_stays_connected(make_lab: MakeLab, kind: str) -> None:
     lab = make_lab(kind)

@@ -71,6 +71,7 @@ def test_clean_shutdown_leaves_ring_without_token_timeout(
     assert_load_ordered(lab)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kinds", "transport", "family", "newcomer"), VICTIMS)
 def test_node_joins_ring_during_traffic(
     make_lab: MakeLab, kinds: str, transport: str, family: int, newcomer: int
@@ -127,6 +128,7 @@ def test_partitions_keep_delivering_and_merge_after_healing(
     assert_load_ordered(lab)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kinds", "transport", "family", "victim"), VICTIMS)
 def test_suspended_daemon_is_removed_and_rejoins_on_resume(
     make_lab: MakeLab, kinds: str, transport: str, family: int, victim: int

@@ -70,6 +70,7 @@ def _traffic_classes(lab: RingLab) -> set[int]:
     return {int(value or "0", 16) for value in headers}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("family", [4, 6])
 @pytest.mark.parametrize("transport", ["ust", "knet", "udpu", "udp"])
 def test_packets_carry_dscp(make_lab: MakeLab, transport: str, family: int) -> None:
@@ -77,6 +78,7 @@ def test_packets_carry_dscp(make_lab: MakeLab, transport: str, family: int) -> N
     assert _traffic_classes(lab) == {34 << 2}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("transport", "family"), [("knet", 4), ("knet", 6), ("udpu", 4)])
 def test_packets_are_marked_like_those_of_corosync_by_default(
     make_lab: MakeLab, transport: str, family: int

@@ -112,7 +112,8 @@ def log_lines(lab: RingLab, n: int) -> list[str]:
     return lab.log(n).read_text().splitlines()
 
 
-@pytest.mark.parametrize("quiet_seconds", [0, pytest.param(QUIET_SECONDS, marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("quiet_seconds", [0, QUIET_SECONDS])
 def test_flood_preserves_view_and_half_of_throughput(make_lab: MakeLab, quiet_seconds: int) -> None:
     """Throughput is checked only in the slow variant, which needs an idle machine."""
     seconds = FLOOD_SECONDS if quiet_seconds else SHORT_SECONDS

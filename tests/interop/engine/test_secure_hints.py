@@ -122,6 +122,7 @@ def test_forged_icmp_errors_change_neither_membership_nor_mtu(
     assert_links_unaffected(lab)
 
 
+@pytest.mark.slow
 def test_icmp_flood_keeps_ring_stable_and_batching_enabled(
     lab: RingLab, raw: socket.socket
 ) -> None:

@@ -5,7 +5,6 @@ import pytest
 from tests.interop.engine.two_links import CUT, add_second_link
 from tests.rigs.namespaces.ring import LONG_TIMEOUTS, RingLab
 from tests.rigs.namespaces.secure import ring_counts, secure, status
-from tests.support.cases import one_in
 
 pytestmark = pytest.mark.root
 
@@ -25,7 +24,8 @@ def wait_for_links(lab: RingLab, n: int, link: int, *, up: bool) -> None:
     lab.wait(f"link {link} of host {n} is up: {up}", condition)
 
 
-@pytest.mark.parametrize("mode", one_in(3, ["passive", "active", "rr"], pytest.mark.slow))
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", ["passive", "active", "rr"])
 def test_link_failure_and_recovery_keep_ring_stable(mode: str) -> None:
     with secure("uuu", totem=LONG_TIMEOUTS) as lab:
         add_second_link(lab, mode)

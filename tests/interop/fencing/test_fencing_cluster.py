@@ -55,6 +55,7 @@ def test_vm_on_dead_host_is_off_only_after_fencing(make_lab: MakeLab, kinds: str
         cluster.expect_no_response("off", "web1", "for web1: the VM may be running on host3")
 
 
+@pytest.mark.slow
 def test_fence_cli_works_whichever_host_responds(make_lab: MakeLab) -> None:
     with FencingCluster(make_lab, "uuu") as cluster:
         cluster.start_machine("web1", 3)

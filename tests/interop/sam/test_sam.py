@@ -180,6 +180,7 @@ def test_quorum_needs_a_provider(make_lab: MakeLab) -> None:
     assert done.stdout == ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kinds", ["ucu", "members"])
 def test_partitioned_holder_stops_before_the_lock_moves(
     make_lab: MakeLab, kinds: str, tmp_path: Path

@@ -15,6 +15,7 @@ LEASE = 8.0
 would assume Corosync's defaults, and choose a longer one."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kinds", "protocols"), [("ccc", ["qb"] * 3), ("uuc", ["stream", "stream", "qb"])]
 )

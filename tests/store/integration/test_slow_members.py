@@ -162,7 +162,7 @@ def check(seed: int, directory: Path) -> Counter[str]:
     return Counter([event, "disks" if scenario.disk_seconds else "lines"])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("event", EVENTS[:-1])
 def test_store_serves_beside_a_slow_line(event: str, tmp_path: Path) -> None:
     play(Scenario(event), tmp_path)

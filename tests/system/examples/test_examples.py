@@ -35,7 +35,7 @@ def test_kv_store_write_is_visible_to_other_replica(instance: str) -> None:
         one.finish()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_kv_store_replicas_joining_under_load_converge(instance: str) -> None:
     with (
         Program("kv_store.py", instance) as one,

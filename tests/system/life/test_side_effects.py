@@ -85,6 +85,7 @@ def audit_commands() -> dict[str, object]:
     return results
 
 
+@pytest.mark.slow
 def test_bb3_read_only_commands_have_no_side_effects() -> None:
     results = run_in_sandbox(audit_commands)
     assert {name: changes for name, (_, changes) in results.items() if changes} == {}

@@ -164,6 +164,7 @@ def _kill(pid: int) -> None:
     os.waitpid(pid, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("allowed", [1, 2])
 def test_fork_failure_exits_with_status_4(allowed: int) -> None:
     line = "unisonod: cannot fork into the background: Resource temporarily unavailable"

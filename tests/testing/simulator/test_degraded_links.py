@@ -31,6 +31,7 @@ def test_ring_survives_shrinking_path(deployment: Deployment, fault: str) -> Non
     assert_undisturbed(cluster, gap_ms=1_000)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("direction", ["in", "out"])
 def test_member_behind_unusable_path_is_excluded(deployment: Deployment, direction: str) -> None:
     cluster = gray_cluster(3, deployment)
@@ -71,6 +72,7 @@ def test_ring_moves_to_the_other_link(deployment: Deployment, mode: str, fault: 
     assert_undisturbed(cluster, gap_ms=350)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["loss 3 0.2 link=0", "delay 3 80 link=0", "mtu 3 400 link=0"])
 def test_degraded_link_stops_delaying_the_ring(deployment: Deployment, fault: str) -> None:
     cluster = gray_cluster(3, replace(deployment, links=2))

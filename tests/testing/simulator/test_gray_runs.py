@@ -86,7 +86,7 @@ def test_node_with_brief_outages_stays_on_knet() -> None:
     run_cell("flap 3 400 1000", "knet", "tolerant", "midlife", 47106420)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_member_whose_first_pongs_are_lost_is_not_taken_for_absent() -> None:
     run_cell("loss 3 0.5 peers=1", "ust", "fast", "joining", 384384985)
 

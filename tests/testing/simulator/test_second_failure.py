@@ -93,6 +93,7 @@ each_case = pytest.mark.parametrize(
 )
 
 
+@pytest.mark.slow
 @each_case
 @pytest.mark.parametrize("excluded", EXCLUDED)
 def test_five_nodes_handle_it_as_quickly_as_a_first(mode: str, second: str, excluded: str) -> None:

@@ -77,7 +77,7 @@ def test_idle_cluster_notices_a_silent_node_within_a_second() -> None:
     assert seen(cluster).members == (1, 2)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("deployment", "fault"),
     [
@@ -149,7 +149,7 @@ def test_newcomer_on_a_slow_network_does_not_split_the_ring() -> None:
     assert {1, 4} <= set(seen(cluster, 4).members)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("deployment", "fault", "cause"),
     [
@@ -178,7 +178,7 @@ def test_node_that_stalls_the_ring_is_excluded_until_it_recovers(
     assert seen(cluster).members == (1, 2, 3)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("loss", "seed"), [(0.8, 1), (0.8, 2), (0.8, 3), (0.9, 1)])
 def test_almost_silent_node_does_not_cost_quorum_with_corosync_timers(
     loss: float, seed: int
@@ -217,7 +217,7 @@ def test_tolerated_broken_pair_does_not_shield_a_sick_node() -> None:
     assert 5 not in seen(cluster).members
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_long_token_timeout_does_not_hide_stalls_of_seconds() -> None:
     cluster = formed(3, Deployment("knet", token_ms=30_000))
     play(cluster, "loss 3 0.7", 110)
@@ -267,7 +267,7 @@ def test_node_returns_promptly_after_each_outage(deployment: Deployment) -> None
         cluster.wait(1)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("deployment", [FAST, TOLERANT])
 def test_broken_pair_costs_a_node_only_when_the_ring_stalls(deployment: Deployment) -> None:
     """The token does not use that path, but forming the next ring needs it."""
@@ -302,7 +302,7 @@ def test_excluded_node_returns_when_its_vote_is_needed(failure: str) -> None:
     assert (seen(cluster).members, seen(cluster).quorum_losses) == ((1, 3), 0)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["stutter 3 1500 1700", "loss 3 0.6", "delay 3 400"])
 def test_node_that_is_sick_from_its_start_stops_disturbing_the_ring(fault: str) -> None:
     cluster = gray_cluster(3, TOLERANT, checkers=[Liveness()])
@@ -340,7 +340,7 @@ def play(cluster: GrayCluster, *steps: str | float) -> None:
             cluster.degrade(step)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "steps",
     [

@@ -36,6 +36,7 @@ async def test_three_to_five_to_three_loses_no_write(tmp_path: Path) -> None:
         await grow_and_shrink(fleet, address)
 
 
+@pytest.mark.slow
 async def test_rolling_update_of_the_peer_list_resizes(tmp_path: Path) -> None:
     peers = [1, 2, 3]
     async with create_fleet(tmp_path, peers) as fleet:
