@@ -69,7 +69,7 @@ def test_silent_change_of_an_encoding_is_caught(
 ) -> None:
     """The build is consistent with itself, so only a mixed cluster can expose it."""
     broken = releases.from_working_tree("broken")
-    atom = "return _encode(value"
+    atom = "_FIXED_WIDTH:\n            return encode_native(value"
     broken.replace("store/wire/plain_values.py", atom, f"{atom} and -value")
     broken.replace(
         "store/wire/values.py",

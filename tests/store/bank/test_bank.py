@@ -15,7 +15,7 @@ MUTANTS = {
     "job need not exist": (WRONG_BOOKS, transactions, "_rehearse", "and not result", "and False"),
     "job is kept": (WRONG_BOOKS, Transaction, "_list_steps", "in self._jobs", "in ()"),
     "conflict is ignored": (WRONG_BOOKS, transactions, "_rehearse", "result is None", "False"),
-    "read is not required": (WRONG_BOOKS, Transaction, "get", "self.require(", "slice("),
+    "read is not required": (WRONG_BOOKS, Transaction, "get", "self._require(", "slice("),
     "no rehearsal": (WRONG_BOOKS, transactions, "_rehearse", "in runs:", "in ():"),
     "no fence": ("number was repeated", Transaction, "_commit", "(*self._fences,)", "()"),
 }
