@@ -130,6 +130,8 @@ async def test_every_query_and_write_needs_a_permission(site: Site) -> None:
     unguarded = {key for key, each in queries._HANDLERS.items() if each.needs.name == "ANYONE"}
     harmless = {("locks", "list"), ("transactions", "probe")}
     assert {kind for kind, _ in unguarded - harmless} == {"admin", "leases"}
+    for name in b"secret/vault", b"secret/missing":  # the probe tells nothing about an object
+        assert await raw.answer(raw.read("transactions", name, "probe")) is None
     for kind, method in sorted(queries._HANDLERS.keys() - unguarded):
         for request in [raw.read(kind, name, method) for name in (b"secret/vault", b"", b"own")]:
             async with denied():
