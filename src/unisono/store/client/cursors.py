@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterator
 from itertools import groupby
 from operator import itemgetter
-from typing import Any, Final
+from typing import Final
 from zlib import crc32
 
 from unisono._base.errors import UsageError
@@ -17,6 +17,7 @@ from unisono.store.client.entries import KeyEvent
 from unisono.store.wire.calls import RawEvent
 from unisono.store.wire.keys import Selection, validate_number
 from unisono.store.wire.plain_values import encode
+from unisono.store.wire.values import K, V
 
 _CURSOR: Final = re.compile(r"([0-9]{1,19})(?:\.([0-9]{1,9})\.([0-9a-f]{8}))?")
 
@@ -25,7 +26,7 @@ def _check(keys: Selection) -> str:
     return f"{crc32(encode(keys)):08x}"
 
 
-def read_cursor(after: int | str | KeyEvent[Any, Any], keys: Selection) -> tuple[int, int]:
+def read_cursor(after: int | str | KeyEvent[K, V], keys: Selection) -> tuple[int, int]:
     """Return the last whole revision, and the number of events to skip in the next one."""
     if not isinstance(after := after.cursor if isinstance(after, KeyEvent) else after, str):
         validate_number("after", after, 0)

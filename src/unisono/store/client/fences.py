@@ -272,7 +272,7 @@ def context_without_deadline() -> Context:
 # -- Blocks whose exit fails -----------------------------------------------------------------------
 
 
-def watch_exit(manager: Any, callback: Callable[[Any], object]) -> object:
+def watch_exit(manager: Any, callback: Callable[[object], object]) -> object:
     """Run `callback` when the `with` statement ends, unless the result has been dropped by then.
 
     Call this directly from `__enter__` or `__aenter__`, before that waits. It does nothing unless a
@@ -301,10 +301,10 @@ def watched_exit(cls: _Class) -> _Class:
 class _Exit:
     """A method that records where it was last looked up."""
 
-    def __init__(self, function: Callable[..., Any]) -> None:
+    def __init__(self, function: Callable[..., object]) -> None:
         self._function = function
 
-    def __get__(self, manager: Any, _owner: object = None) -> Callable[..., Any]:
+    def __get__(self, manager: Any, _owner: object = None) -> Callable[..., object]:
         if manager is None:
             return self._function
         bound = partial(self._function, manager)  # a bound method would be dropped before the call

@@ -152,6 +152,17 @@ class Url(NamedTuple):
         )
 
 
+class SessionOptions(TypedDict, total=False):
+    """The keyword arguments of a `Session`."""
+
+    timeout: float | None
+    lease: float | None
+    reads: str
+    namespace: str | None
+    advice: str
+    explain_absence: Callable[[], str]
+
+
 class Destination(NamedTuple):
     """The settings from which both APIs create a session.
 
@@ -174,9 +185,9 @@ class Destination(NamedTuple):
         return self.url.addresses if self.url else ("the member in this process",)
 
     @property
-    def session_options(self) -> dict[str, Any]:
+    def session_options(self) -> SessionOptions:
         """The keyword arguments of a `Session`."""
-        options: dict[str, Any] = {"timeout": self.timeout, "lease": self.lease}
+        options: SessionOptions = {"timeout": self.timeout, "lease": self.lease}
         if self.url:
             options |= {"namespace": self.url.namespace, "advice": self.url.advise()}
             options["explain_absence"] = self.url.explain_absence
@@ -199,7 +210,7 @@ class Destination(NamedTuple):
         )
 
 
-def resolve_url(url: str | os.PathLike[str] | None, options: Mapping[str, Any]) -> Url:
+def resolve_url(url: str | os.PathLike[str] | None, options: Mapping[str, object]) -> Url:
     """Return what a URL names, or else what the environment does, or else the system's member.
 
     Args:

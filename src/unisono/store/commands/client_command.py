@@ -6,7 +6,7 @@ import logging
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, closing, contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final, TypedDict, Unpack
 
 from unisono._base.conditions import Code
 from unisono._base.errors import (
@@ -112,16 +112,27 @@ def _read_url(options: argparse.Namespace) -> str | Path | None:
     return options.url or options.instance or None
 
 
-def _describe_client(options: argparse.Namespace) -> dict[str, Any]:
+class _ClientArguments(TypedDict):
+    url: str | Path | None
+    credentials: str | None
+    namespace: str | None
+
+
+class _Limits(TypedDict, total=False):
+    timeout: float | None
+    lease: float | None
+
+
+def _describe_client(options: argparse.Namespace) -> _ClientArguments:
     url = _read_url(options)
     return {"url": url, "credentials": options.credentials, "namespace": options.namespace}
 
 
-def connect(options: argparse.Namespace, **more: Any) -> "Cluster":
+def connect(options: argparse.Namespace, **limits: Unpack[_Limits]) -> "Cluster":
     """Return a client of the selected members."""
     from unisono.store.client.aio.connect import connect
 
-    return connect(**_describe_client(options), **more)
+    return connect(**_describe_client(options), **limits)
 
 
 @contextmanager

@@ -402,9 +402,9 @@ class LoopThread:
         call.wait(seconds)
 
     def _start(
-        self, call: _LoopCall, work: Callable[..., Awaitable[Any]], arguments: tuple[Any, ...]
+        self, call: _LoopCall, work: Callable[[*Ts], Awaitable[object]], arguments: tuple[*Ts]
     ) -> None:
-        def finish(future: asyncio.Future[Any]) -> None:
+        def finish(future: asyncio.Future[object]) -> None:
             call.settle(future)
             self._wake(call)
 
@@ -437,11 +437,11 @@ class _LoopCall(native.Wakeup):
 
     def __init__(self) -> None:
         super().__init__()
-        self.future: asyncio.Future[Any] | None = None
+        self.future: asyncio.Future[object] | None = None
         self.result: Any = _MISSING
         self.error: BaseException | None = None
 
-    def settle(self, future: asyncio.Future[Any]) -> None:
+    def settle(self, future: asyncio.Future[object]) -> None:
         try:
             self.result = future.result()
         except asyncio.CancelledError:
@@ -450,7 +450,7 @@ class _LoopCall(native.Wakeup):
             self.error = error
 
     def abandon(self, undo: Callable[[Any], object] | None) -> None:
-        def finish(future: asyncio.Future[Any]) -> None:
+        def finish(future: asyncio.Future[object]) -> None:
             if undo is not None and not future.cancelled() and future.exception() is None:
                 undo(future.result())
 

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from functools import partial
 from hashlib import sha256
 from struct import Struct
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from unisono._base.control import DumpRequested
 from unisono._base.errors import ConfigError, ConnectionLost
@@ -202,7 +202,7 @@ class RingMember:
 
     async def rotate(
         self, verb: Verb, argument: bytes, *, force: bool, seconds: float
-    ) -> dict[str, Any]:
+    ) -> dict[str, object]:
         """Run a step of the key rotation, and return the response with names for node IDs."""
         body = await self._network.keyring.call(verb, argument, force=force, seconds=seconds)
         for field, nodes in body.items():

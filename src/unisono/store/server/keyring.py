@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from hashlib import blake2b
 from pathlib import Path
-from typing import Any, Final, NamedTuple, Protocol, TypeAlias
+from typing import Final, NamedTuple, Protocol, TypeAlias
 
 from msgspec import Struct, msgpack
 
@@ -68,7 +68,7 @@ class Rotate(Protocol):
 
     def __call__(
         self, verb: Verb, argument: bytes, *, force: bool, seconds: float
-    ) -> Awaitable[dict[str, Any]]:
+    ) -> Awaitable[dict[str, object]]:
         """Return the response, in which `text` explains a failure."""
 
 

@@ -10,7 +10,7 @@ from array import array
 from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 T = TypeVar("T")
 
@@ -22,7 +22,7 @@ _untrack: Final = ctypes.PYFUNCTYPE(None, ctypes.py_object)(
 )
 _CONTAINERS: Final = frozenset({array, dict, list, set, tuple})
 """Types that CPython can free although they are not tracked, as it can instances of classes."""
-discarded: Final = deque[Any]()
+discarded: Final = deque[object]()
 """The blocks that wait for `free_blocks`. The members of a process share them, in any thread."""
 
 

@@ -5,17 +5,17 @@ raises, and reject changes outside a command.
 """
 
 from abc import abstractmethod
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn, TypeAlias
 
 from unisono._base.errors import UsageError
 from unisono.store.wire.plain_values import ATOMS
 
-UndoRecord: TypeAlias = tuple[Any, ...]
+UndoRecord: TypeAlias = tuple[Callable[..., object], *tuple[object, ...]]
 """A function that reverses a change, followed by its arguments."""
 
 
-class _ClosedUndoLog(list[Any]):
+class _ClosedUndoLog(list[UndoRecord]):
     """The undo log between commands. Rejecting its records spares every change a check."""
 
     def append(self, _record: object) -> NoReturn:

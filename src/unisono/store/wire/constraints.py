@@ -39,14 +39,14 @@ Check: TypeAlias = Callable[[Any], object]
 _BUILT_INS: Final = ATOMS | RICH_SCALARS | {list, tuple, set, frozenset, dict, bytearray}
 
 
-def compile_check(type_: Any) -> Check | None:
+def compile_check(type_: object) -> Check | None:
     """Return the check for the instances of a declared type, or None if they need none."""
     compiler = _Compiler()
     check = compiler.compile(type_, in_model=False)
     return check if compiler.has_constraints else None
 
 
-def has_constraints(type_: Any) -> bool:
+def has_constraints(type_: object) -> bool:
     """Return True if a declared type has any constraint, of either library."""
     compiler = _Compiler()
     for in_model in (False, True):
@@ -57,10 +57,10 @@ def has_constraints(type_: Any) -> bool:
 class _Compiler:
     def __init__(self) -> None:
         self.has_constraints = False
-        self._recursive: dict[tuple[Any, bool], list[Check]] = {}
+        self._recursive: dict[tuple[str, bool], list[Check]] = {}
         """The checks of the records and aliases that are being compiled."""
 
-    def compile(self, type_: Any, *, in_model: bool) -> Check | None:
+    def compile(self, type_: object, *, in_model: bool) -> Check | None:
         """Return a type's check. Inside a model, pydantic has evaluated its own constraints."""
         origin, arguments = get_origin(type_) or type_, get_args(type_)
         inner = partial(self.compile, in_model=in_model)
@@ -86,7 +86,7 @@ class _Compiler:
         return lambda x: _check_items(checks if is_fixed else repeat(checks[0]), x)
 
     def _allow_recursion(
-        self, type_: Any, in_model: bool, compile_parts: Callable[[], list[Check | None]]
+        self, type_: object, in_model: bool, compile_parts: Callable[[], list[Check | None]]
     ) -> Check | None:
         key = repr(type_), in_model  # the metadata of a type's arguments need not be hashable
         if key in self._recursive:
@@ -96,7 +96,7 @@ class _Compiler:
         del self._recursive[key]
         return _combine(checks)
 
-    def _compile_record(self, type_: Any, *, in_model: bool) -> list[Check | None]:
+    def _compile_record(self, type_: object, *, in_model: bool) -> list[Check | None]:
         kind = get_origin(type_) or type_
         checks: list[Check | None] = []
         if not in_model and is_dataclass(kind) and hasattr(kind, "__pydantic_validator__"):
@@ -108,13 +108,13 @@ class _Compiler:
         return checks
 
     def _compile_metadata(
-        self, type_: Any, metadata: Iterable[Any], *, in_model: bool
+        self, type_: object, metadata: Iterable[object], *, in_model: bool
     ) -> list[Check]:
         checks: list[Check] = []
         if in_model:
             checks += [partial(_check_meta, x) for x in metadata if isinstance(x, msgspec.Meta)]
         elif rules := [x for each in metadata for x in list_pydantic_rules(each)]:
-            shape: Any = Annotated[(_simplify(type_), *rules)]
+            shape: object = Annotated[(_simplify(type_), *rules)]
             checks.append(import_module("pydantic").TypeAdapter(shape).validate_python)
         self.has_constraints |= bool(checks)
         return checks
@@ -123,7 +123,7 @@ class _Compiler:
 # -- Reading types ---------------------------------------------------------------------------------
 
 
-def _simplify(type_: Any) -> Any:
+def _simplify(type_: object) -> object:
     """Return a type without its parts, which have their own checks and may be msgspec's."""
     origin = get_origin(type_) or type_
     if origin is Annotated:
@@ -135,7 +135,7 @@ def _simplify(type_: Any) -> Any:
     return origin if origin in _BUILT_INS else Any
 
 
-def _is_instance(value: Any, type_: Any) -> bool:
+def _is_instance(value: Any, type_: object) -> bool:
     origin, arguments = get_origin(type_) or type_, get_args(type_)
     if origin is Annotated:
         return _is_instance(value, arguments[0])
@@ -164,14 +164,14 @@ def _check_all(checks: list[Check], value: Any) -> None:
         check(value)
 
 
-def _check_items(checks: Iterable[Check | None], items: Iterable[Any]) -> bool:
+def _check_items(checks: Iterable[Check | None], items: Iterable[object]) -> bool:
     for check, item in zip(checks, items, strict=False):
         if check is not None:
             check(item)
     return True
 
 
-def _check_union(members: list[tuple[Any, Check | None]], value: Any) -> None:
+def _check_union(members: list[tuple[object, Check | None]], value: Any) -> None:
     errors = []
     for type_, check in members:
         if _is_instance(value, type_):

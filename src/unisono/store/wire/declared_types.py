@@ -9,13 +9,13 @@ _PYDANTIC_PACKAGES: Final = frozenset({"annotated_types", "pydantic"})
 _QUALIFIERS: Final = frozenset({"Final", "Required", "NotRequired", "ReadOnly"})
 
 
-def is_model(kind: Any) -> bool:
+def is_model(kind: object) -> bool:
     """Return True if `kind` is a pydantic model class."""
     return hasattr(kind, "model_validate") and hasattr(kind, "model_dump")
 
 
 @lru_cache(maxsize=1_024)
-def list_attributes(kind: Any) -> tuple[str, ...] | None:
+def list_attributes(kind: object) -> tuple[str, ...] | None:
     """Return the names of the fields of a dataclass or an attrs class, or None for other types."""
     if is_dataclass(kind):
         return tuple(each.name for each in fields(kind))
@@ -28,7 +28,7 @@ def list_attributes(kind: Any) -> tuple[str, ...] | None:
 def list_copied_fields(model: Any) -> tuple[str, ...]:
     """Return the fields that a pydantic model dumps as they are. Others may hold anything."""
 
-    def has_serializer(annotation: Any) -> bool:
+    def has_serializer(annotation: object) -> bool:
         is_serializer = type(annotation).__name__ in {"PlainSerializer", "WrapSerializer"}
         return is_serializer or any(map(has_serializer, get_args(annotation)))
 
@@ -44,9 +44,9 @@ def list_copied_fields(model: Any) -> tuple[str, ...]:
     )
 
 
-def unwrap(type_: Any) -> Any:
+def unwrap(type_: object) -> object:
     """Return what a NewType, an alias or a qualifier such as `Final` stands for, or `type_`."""
-    origin = get_origin(type_) or type_
+    origin: Any = get_origin(type_) or type_
     if getattr(origin, "_name", None) in _QUALIFIERS and origin is not type_:
         return get_args(type_)[0]
     if type(origin).__name__ == "TypeAliasType":  # of either `typing` or `typing_extensions`
@@ -61,7 +61,7 @@ def is_record(kind: type) -> bool:
     return is_dataclass(kind) or is_model(kind) or any(hasattr(kind, x) for x in markers)
 
 
-def list_fields(type_: Any) -> dict[str, Any]:
+def list_fields(type_: object) -> dict[str, object]:
     """Return the type of each field of a record, with all of its constraints as annotations."""
     kind: Any = get_origin(type_) or type_
     if is_model(kind):
@@ -69,7 +69,7 @@ def list_fields(type_: Any) -> dict[str, Any]:
             name: Annotated[(each.annotation, None, *each.metadata)]
             for name, each in kind.model_fields.items()
         }
-    hints: dict[str, Any] = {}
+    hints: dict[str, object] = {}
     with suppress(NameError):  # only pydantic can resolve it, and so it is inside a model
         hints = get_type_hints(kind, include_extras=True)
     for each in fields(kind) if is_dataclass(kind) else ():
@@ -83,16 +83,16 @@ def list_fields(type_: Any) -> dict[str, Any]:
     }
 
 
-def _bind_parameters(type_: Any) -> dict[Any, Any]:
+def _bind_parameters(type_: object) -> dict[object, object]:
     kind = get_origin(type_) or type_
     own = dict(zip(getattr(kind, "__parameters__", ()), get_args(type_), strict=False))
-    inherited: dict[Any, Any] = {}
+    inherited: dict[object, object] = {}
     for base in getattr(kind, "__orig_bases__", ()):
         inherited |= {x: _substitute(hint, own) for x, hint in _bind_parameters(base).items()}
     return inherited | own
 
 
-def _substitute(hint: Any, bindings: dict[Any, Any]) -> Any:
+def _substitute(hint: Any, bindings: dict[object, object]) -> object:
     if isinstance(hint, TypeVar):
         return bindings.get(hint, hint.__bound__ or Any)
     if get_origin(hint) and (parameters := getattr(hint, "__parameters__", ())):
@@ -100,7 +100,7 @@ def _substitute(hint: Any, bindings: dict[Any, Any]) -> Any:
     return hint
 
 
-def list_pydantic_rules(annotation: Any) -> list[Any]:
+def list_pydantic_rules(annotation: object) -> list[object]:
     """Return the constraints and validators in an annotation that only pydantic evaluates."""
     packages = {each.__module__.partition(".")[0] for each in type(annotation).__mro__}
     if packages.isdisjoint(_PYDANTIC_PACKAGES):

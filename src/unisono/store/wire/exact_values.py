@@ -52,12 +52,15 @@ _Packer: TypeAlias = Callable[["ExactEncoder", Column, int], Column]
 """Packs a column of one class, at some depth. It returns the same list if nothing has changed."""
 _Form: TypeAlias = tuple[type, _Packer, bool]
 """A class that a type admits, its packer, and whether its instances set `needs_reader`."""
-_CONCRETE: Final[dict[Any, type]] = {abc.Sequence: list, abc.Mapping: dict, None: NoneType}
+_Field: TypeAlias = tuple[Callable[[Any], object], "_Shape"]
+"""Reads one field of a record, and the type of that field."""
+_Builder: TypeAlias = Callable[[Iterator[object]], object]
+_CONCRETE: Final[dict[object, type]] = {abc.Sequence: list, abc.Mapping: dict, None: NoneType}
 _ONLY_CHECKING: Final = frozenset(
     {"builtins", "annotated_types", "pydantic._internal._fields", "pydantic.functional_validators"}
 )
 """The modules whose annotations do not change how pydantic dumps a field."""
-_BUILDERS: Final[dict[type, Callable[[Iterator[Any]], Any]]] = {
+_BUILDERS: Final[dict[type, _Builder]] = {
     list: list,
     tuple: lambda items: pack_tuple([*items]),
     set: partial(sorted, key=encode_native),
@@ -75,7 +78,7 @@ class ExactEncoder:
 
     __slots__ = ("_room", "data", "may_collide", "needs_reader")
 
-    def __init__(self, type_: Any, value: Any) -> None:
+    def __init__(self, type_: object, value: Any) -> None:
         self._room, self.needs_reader, self.may_collide = OPERATION_BYTES_MAX, False, False
         self.data = encode_native(*_find_shape(type_, False).pack(self, [value], PLAIN_DEPTH_MAX))
         if self.may_collide:
@@ -104,7 +107,7 @@ class ExactEncoder:
 class _Shape:
     """A declared type. It is read at its first use, because it may contain itself."""
 
-    def __init__(self, type_: Any, in_model: bool) -> None:
+    def __init__(self, type_: object, in_model: bool) -> None:
         self._type, self._in_model = type_, in_model
 
     def pack(self, encoder: ExactEncoder, column: Column, depth: int) -> Column:
@@ -124,7 +127,7 @@ class _Shape:
     def _forms(self) -> dict[type, _Form]:
         return {form[0]: form for form in self._list_forms(self._type)}
 
-    def _list_forms(self, type_: Any) -> Iterator[_Form]:
+    def _list_forms(self, type_: object) -> Iterator[_Form]:
         origin, arguments = get_origin(type_) or type_, get_args(type_)
         if origin is Union or origin is UnionType:
             yield from chain.from_iterable(map(self._list_forms, arguments))
@@ -140,10 +143,10 @@ class _Shape:
         elif isinstance(kind := _CONCRETE.get(origin, origin), type):
             yield from self._list_class_forms(kind, type_)
 
-    def _restrict(self, *types: Any) -> Iterator[_Form]:
+    def _restrict(self, *types: object) -> Iterator[_Form]:
         return ((kind, packer, True) for x in types for kind, packer, _ in self._list_forms(x))
 
-    def _list_class_forms(self, kind: type, type_: Any) -> Iterator[_Form]:
+    def _list_class_forms(self, kind: type, type_: object) -> Iterator[_Form]:
         arguments = get_args(type_)
         if kind in ATOMS or kind in RICH_SCALARS:
             yield kind, _pack_scalars, False
@@ -165,7 +168,7 @@ class _Shape:
         elif is_record(kind) and not self._in_model:  # pydantic would look for its serializers
             yield self._describe_record(kind, list_fields(type_))
 
-    def _describe_record(self, kind: Any, hints: dict[str, Any]) -> _Form:
+    def _describe_record(self, kind: Any, hints: dict[str, object]) -> _Form:
         if issubclass(kind, tuple):
             return kind, self._describe_tuple([hints.get(x, Any) for x in kind._fields]), True
         if issubclass(kind, dict):
@@ -180,14 +183,14 @@ class _Shape:
         shapes = {name: self._find(hints.get(name, Any)) for name in names}
         return kind, _describe_rows(shapes, stored, **options), runs_code
 
-    def _describe_tuple(self, hints: Iterable[Any]) -> _Packer:
+    def _describe_tuple(self, hints: Iterable[object]) -> _Packer:
         return partial(_pack_tuples, [(itemgetter(n), self._find(x)) for n, x in enumerate(hints)])
 
-    def _find(self, type_: Any) -> "_Shape":
+    def _find(self, type_: object) -> "_Shape":
         return _find_shape(type_, self._in_model)
 
 
-_find_shape: Final[Callable[[Any, bool], _Shape]] = lru_cache(maxsize=1_024)(_Shape)
+_find_shape: Final[Callable[[object, bool], _Shape]] = lru_cache(maxsize=1_024)(_Shape)
 
 
 def _dumps_its_fields(model: Any) -> bool:
@@ -229,7 +232,7 @@ def _pack_members(encoder: ExactEncoder, column: Column, depth: int) -> Column:
 
 
 def _pack_sequences(
-    shape: _Shape, build: Any, encoder: ExactEncoder, column: Column, depth: int
+    shape: _Shape, build: _Builder, encoder: ExactEncoder, column: Column, depth: int
 ) -> Column:
     packed = shape.pack(encoder, items := encoder.open(column, depth), depth - 1)
     if packed is items and build is list:
@@ -251,7 +254,12 @@ def _pack_dicts(
 
 
 def _pack_records(
-    fields: list[Any], build: Any, size: int, encoder: ExactEncoder, column: Column, depth: int
+    fields: Sequence[_Field],
+    build: Callable[..., object],
+    size: int,
+    encoder: ExactEncoder,
+    column: Column,
+    depth: int,
 ) -> Column:
     check_depth(depth)
     encoder.count(size * len(column))
@@ -259,7 +267,9 @@ def _pack_records(
     return [*map(build, *parts)]
 
 
-def _pack_tuples(fields: list[Any], encoder: ExactEncoder, column: Column, depth: int) -> Column:
+def _pack_tuples(
+    fields: Sequence[_Field], encoder: ExactEncoder, column: Column, depth: int
+) -> Column:
     if {*map(len, column)} != {len(fields)}:
         raise ValueError("a tuple has another length than its type")
     return _pack_records(fields, lambda *x: pack_tuple(x), len(fields), encoder, column, depth)

@@ -9,7 +9,7 @@ client that has to wait for something sends a `Read` that the member answers lat
 
 from collections.abc import Callable
 from functools import partial
-from typing import Annotated, Any, Final, TypeAlias, final
+from typing import Annotated, Final, TypeAlias, TypeVar, final
 
 from msgspec import DecodeError, Meta, Struct, msgpack
 
@@ -17,6 +17,8 @@ from unisono._base.errors import CsError, WireError
 from unisono._base.levels import RELEASE_CHARS_MAX, Levels
 from unisono._base.limits import KIB, MIB
 from unisono.store.limits import OPERATION_BYTES_MAX, RESULT_BYTES_MAX, WRITES_UNACKNOWLEDGED_MAX
+
+T = TypeVar("T")
 
 VERSION: Final = 4
 """It changes only if nothing else will do. New messages belong to a new format level instead."""
@@ -231,7 +233,7 @@ def encode_frame(message: FromClient | FromMember) -> bytes:
     return len(body).to_bytes(LENGTH_BYTES, "little") + body
 
 
-def _take(decoder: msgpack.Decoder[Any], bytes_max: int, received: bytearray) -> Any:
+def _take(decoder: msgpack.Decoder[T], bytes_max: int, received: bytearray) -> T | None:
     end = LENGTH_BYTES + int.from_bytes(received[:LENGTH_BYTES], "little")
     if end > bytes_max:
         raise WireError(f"invalid frame length {end}: expected at most {bytes_max}")

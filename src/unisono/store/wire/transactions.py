@@ -4,7 +4,7 @@ A transaction is a write that holds a single `commit`. Its argument is a list of
 which is an ordinary command of a `Dict` or a `Queue` together with the name of that object.
 """
 
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from unisono._base.errors import UsageError, WireError
 from unisono.store.limits import JOBS_PER_STEP_MAX, OBJECTS_PER_TRANSACTION_MAX
@@ -60,7 +60,7 @@ def split_steps(steps: list[Step]) -> Parts:
     parts: Parts = {}
     keys = expiries = jobs = 0
     for step in steps:
-        row: Any = step
+        row: object = step
         match row:
             case [DictCalls.kind, bytes(name), DictCalls.transaction.name, list(arguments)] if (
                 name not in parts and [*map(type, arguments)] == [dict] * 4

@@ -73,7 +73,7 @@ class Codec:
         "is_typed",
     )
 
-    def __init__(self, type_: Any = Any) -> None:
+    def __init__(self, type_: object = Any) -> None:
         self.encode: Callable[[Any], bytes] = encode_value
         self.decode: Callable[[bytes], Any] = decode_value
         self.encode_key: Callable[[Any], StoredKey] = encode_key
@@ -95,7 +95,7 @@ class Codec:
             self.decode = lambda data: schema.from_plain(decode_value(data))
 
 
-def create_codecs(type_arguments: tuple[Any, ...], count: int) -> list[Codec]:
+def create_codecs(type_arguments: tuple[object, ...], count: int) -> list[Codec]:
     """Return the codecs of a type with `count` parameters. Raises UsageError."""
     if len(type_arguments) not in (0, count):
         raise UsageError(f"expected {count} type arguments, got {len(type_arguments)}")
@@ -134,7 +134,7 @@ class Schema:
     by its methods and never imported.
     """
 
-    def __init__(self, type_: Any) -> None:
+    def __init__(self, type_: object) -> None:
         """Raise UsageError if msgspec does not support `type_`."""
         self._type = type_
         self._name = type_.__name__ if isinstance(type_, type) else str(type_)
@@ -441,4 +441,4 @@ def _open_fields(value: Any) -> Any:
     return dict(value) if isinstance(value, Mapping) else value
 
 
-_is_model_class: Final[Callable[[Any], bool]] = lru_cache(maxsize=1_024)(is_model)
+_is_model_class: Final[Callable[[object], bool]] = lru_cache(maxsize=1_024)(is_model)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from contextlib import AbstractAsyncContextManager
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from unisono.store.client.import_progress import ImportReport
     from unisono.store.server.admin.live import StoreAdmin
     from unisono.store.server.admin.overview import MemoryQuota, Overview
+    from unisono.store.server.member import Member
     from unisono.store.state.catalog import ObjectInfo
     from unisono.store.wire.export_files import File
     from unisono.store.wire.payloads import LockInfo
@@ -209,7 +210,7 @@ class Admin:
         groups: Iterable[str | int] = (),
         key_file: str | os.PathLike[str] | None = None,
         tls: SSLContext | None = None,
-    ) -> AbstractAsyncContextManager[Any]:
+    ) -> AbstractAsyncContextManager[object]:
         """Let an embedded member accept other clients for the duration of an `async with` block.
 
         Clients, which `connect` creates, use this member's objects and locks without voting.
@@ -649,12 +650,15 @@ class Admin:
         return msgpack.decode(reply, type=result)
 
     async def _call_locally(
-        self, method: str, arguments: tuple[object, ...], work: Callable[[StoreAdmin], Any]
-    ) -> Any:
+        self,
+        method: str,
+        arguments: tuple[object, ...],
+        work: Callable[[StoreAdmin], Coroutine[object, None, T]],
+    ) -> T:
         from unisono.replication.admin import REQUESTS, AdminRequest, describe_call
         from unisono.store.server.clients import EMBEDDED_NAME
 
-        def start(member: Any) -> Any:
+        def start(member: Member) -> Coroutine[object, None, T]:
             if REQUESTS.get(method, AdminRequest()).is_restricted:
                 member.audit.record(EMBEDDED_NAME, describe_call(method, arguments))
             return work(member.admin)

@@ -16,7 +16,7 @@ from unisono.store.client.remote.requests import WriteDestination
 
 T = TypeVar("T")
 
-_BUILTINS: Final[dict[str, Any]] = {"Dict": Dict, "Set": Set, "Counter": Counter, "Queue": Queue}
+_BUILTINS: Final[dict[str, type]] = {"Dict": Dict, "Set": Set, "Counter": Counter, "Queue": Queue}
 
 
 class FencedSession:
@@ -47,13 +47,13 @@ def create_handle(session: Session | FencedSession, name: str, kind: type[T]) ->
     return handle
 
 
-def _find_type_arguments(kind: object) -> tuple[Any, ...]:
+def _find_type_arguments(kind: object) -> tuple[object, ...]:
     """Return the arguments of `Queue[Job]`, or of a class that derives from it."""
     bases = [each for each in getattr(kind, "__orig_bases__", ()) if _find_builtin(each)]
     return get_args(kind) or (_find_type_arguments(bases[0]) if bases else ())
 
 
-def _find_builtin(kind: object) -> Any:
+def _find_builtin(kind: object) -> type | None:
     """Return this API's class for a built-in type of either API, or None."""
     cls = get_origin(kind) or kind
     if isinstance(cls, type) and issubclass(cls, (*_BUILTINS.values(),)):

@@ -11,7 +11,7 @@ from asyncio import sleep
 from collections.abc import Callable, Coroutine, Generator
 from contextvars import Context
 from functools import partial
-from typing import Any, Final, Self, TypeAlias, TypeVar
+from typing import Any, Final, NoReturn, Protocol, Self, TypeAlias, TypeVar, TypeVarTuple
 
 from unisono._os import native
 from unisono._os.loss_guard import LossGuard, call_on
@@ -84,7 +84,7 @@ def track_leftovers(is_inside: Callable[[Context], bool]) -> Callable[[], bool]:
     return lambda: asyncio._get_running_loop() is not loop or not all(x.done() for x in tasks)
 
 
-def _list_contexts(task: asyncio.Task[Any]) -> list[Context]:
+def _list_contexts(task: asyncio.Task[object]) -> list[Context]:
     if hasattr(task, "get_context"):  # Python 3.12
         return [task.get_context()]
     candidates = getattr(task, "_context", None), *gc.get_referents(task)
@@ -92,6 +92,7 @@ def _list_contexts(task: asyncio.Task[Any]) -> list[Context]:
 
 
 R = TypeVar("R")
+Ts = TypeVarTuple("Ts")
 
 Call: TypeAlias = Coroutine[Any, Any, R]
 """The return type of a method that submits a command."""
@@ -102,12 +103,12 @@ class Deferred(Coroutine[Any, Any, R]):
 
     __slots__ = ("_arguments", "_function", "_running")
 
-    def __init__(self, function: Callable[..., Call[R]], *arguments: Any) -> None:
-        self._function = function
+    def __init__(self, function: Callable[[*Ts], Call[R]], *arguments: *Ts) -> None:
+        self._function: Callable[..., Call[R]] = function
         self._arguments = arguments
         self._running: Call[R] | None = None
 
-    def __await__(self) -> Generator[Any, None, R]:
+    def __await__(self) -> Generator[object, None, R]:
         return self._function(*self._arguments).__await__()
 
     def _start(self) -> Call[R]:
@@ -115,11 +116,11 @@ class Deferred(Coroutine[Any, Any, R]):
             self._running = self._function(*self._arguments)
         return self._running
 
-    def send(self, value: Any, /) -> Any:
+    def send(self, value: object, /) -> object:
         """Resume the coroutine."""
         return self._start().send(value)
 
-    def throw(self, *error: Any) -> Any:
+    def throw(self, *error: Any) -> object:
         """Raise an exception in the coroutine."""
         return self._start().throw(*error)
 
@@ -132,6 +133,10 @@ defer: Final = Deferred
 """Calls a function with the given arguments once the result is awaited."""
 
 
+class _Poller(Protocol):
+    is_receiving: bool
+
+
 class _PlainFuture(asyncio.Future[Any]):
     """The outcome of a call."""
 
@@ -139,7 +144,7 @@ class _PlainFuture(asyncio.Future[Any]):
     call: Outcome | None
     """The call, until it has an outcome."""
     convert: Convert
-    poller: Any
+    poller: _Poller | None
     """The driver's watch on the loop, if any. Asking asyncio for the loop takes a system call."""
 
     def notify(self, call: Outcome) -> None:
@@ -156,7 +161,7 @@ class _PlainFuture(asyncio.Future[Any]):
         else:
             call_on(self.get_loop(), partial(self._settle, call, result))
 
-    def _settle(self, call: Outcome, result: Any) -> None:
+    def _settle(self, call: Outcome, result: object) -> None:
         if self.done():
             return
         if call.error is None:
@@ -166,7 +171,7 @@ class _PlainFuture(asyncio.Future[Any]):
             if call.is_silent:
                 self.exception()
 
-    def cancel(self, msg: Any = None) -> bool:
+    def cancel(self, msg: object = None) -> bool:
         """Stop waiting for the result. A call that has not been sent never will be."""
         if (call := self.call) is not None:
             call.is_done, self.call = True, None
@@ -185,7 +190,7 @@ class _RunningFuture(_PlainFuture):
         self._asyncio_future_blocking = True
         return self
 
-    def throw(self, error: Any, /, *_legacy: Any) -> Any:
+    def throw(self, error: BaseException | type[BaseException], /, *_legacy: object) -> NoReturn:
         """Stop waiting for the result, and raise `error`."""
         self.cancel()
         raise error

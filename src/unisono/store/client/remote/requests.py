@@ -24,10 +24,10 @@ class Outcome(Struct, eq=False, kw_only=True):
     error: Exception | None = None
     is_silent: bool = False
     """Whether asyncio should not report the error if the call is never awaited."""
-    notify: Callable[[Any], object] | None = None
+    notify: "Callable[[Outcome], object] | None" = None
     """Is passed the call once it has an outcome, unless the caller is reading the connection."""
 
-    def finish(self, result: Any, error: Exception | None = None) -> None:
+    def finish(self, result: object, error: Exception | None = None) -> None:
         """Complete the call."""
         if not self.is_done:
             self.result, self.error = result, error

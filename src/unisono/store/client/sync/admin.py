@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from contextlib import AbstractContextManager
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from unisono.store.client.sync.route import Route
     from unisono.store.server.admin.live import StoreAdmin
     from unisono.store.server.admin.overview import MemoryQuota, Overview
+    from unisono.store.server.member import Member
     from unisono.store.state.catalog import ObjectInfo
     from unisono.store.wire.export_files import File
     from unisono.store.wire.payloads import LockInfo
@@ -209,7 +210,7 @@ class Admin:
         groups: Iterable[str | int] = (),
         key_file: str | os.PathLike[str] | None = None,
         tls: SSLContext | None = None,
-    ) -> AbstractContextManager[Any]:
+    ) -> AbstractContextManager[object]:
         """Let an embedded member accept other clients for the duration of an `with` block.
 
         Clients, which `connect` creates, use this member's objects and locks without voting.
@@ -645,12 +646,15 @@ class Admin:
         return msgpack.decode(reply, type=result)
 
     def _call_locally(
-        self, method: str, arguments: tuple[object, ...], work: Callable[[StoreAdmin], Any]
-    ) -> Any:
+        self,
+        method: str,
+        arguments: tuple[object, ...],
+        work: Callable[[StoreAdmin], Coroutine[object, None, T]],
+    ) -> T:
         from unisono.replication.admin import REQUESTS, AdminRequest, describe_call
         from unisono.store.server.clients import EMBEDDED_NAME
 
-        def start(member: Any) -> Any:
+        def start(member: Member) -> Coroutine[object, None, T]:
             if REQUESTS.get(method, AdminRequest()).is_restricted:
                 member.audit.record(EMBEDDED_NAME, describe_call(method, arguments))
             return work(member.admin)

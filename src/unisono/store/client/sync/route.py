@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, ExitStack
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
 from unisono.store.client.remote.dial import Dialer
@@ -85,6 +85,6 @@ class Route:
         """Await `work` on the event loop of the member in this process."""
         raise UsageError(self.destination.explain_missing_member())
 
-    def serve(self, options: ServeOptions) -> AbstractContextManager[Any]:
+    def serve(self, options: ServeOptions) -> AbstractContextManager[object]:
         """Let the member in this process accept other clients during a block."""
         raise UsageError(self.destination.explain_missing_member())

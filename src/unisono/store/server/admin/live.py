@@ -15,7 +15,7 @@ from contextvars import ContextVar
 from heapq import merge
 from itertools import groupby, islice, takewhile
 from operator import methodcaller
-from typing import Any, Final
+from typing import Final
 
 from msgspec import DecodeError, Struct, msgpack
 from msgspec.structs import replace
@@ -168,9 +168,10 @@ class StoreAdmin(LogAdmin):
         async with time_limit(self._driver, timeout, "list the keys"):
             return await _take_census(self._driver, self._keyring)
 
-    async def rotate_key(self, *request: Any, timeout: float | None) -> dict[str, Any]:
+    async def rotate_key(
+        self, step: str, argument: bytes, force: bool, *, timeout: float | None
+    ) -> dict[str, object]:
         """Run one step of a key rotation."""
-        step, argument, force = request
         return await _run_rotation_step(
             self._driver, self._keyring, step, argument, force=force, seconds=timeout
         )
@@ -268,7 +269,7 @@ async def _run_rotation_step(
     *,
     force: bool,
     seconds: float | None,
-) -> dict[str, Any]:
+) -> dict[str, object]:
     """Run a step of a key rotation, and return a response whose `text` explains a failure.
 
     Besides the ring's steps, there are "generate", which installs a key that the caller never
