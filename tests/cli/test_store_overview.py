@@ -14,6 +14,7 @@ from msgspec import msgpack, to_builtins
 
 import unisono
 from tests.cli.scrapes import read_values
+from tests.store.support.lab import restore
 from unisono._daemon.http_server import Request
 from unisono.cli.admin.command import format_status
 from unisono.cli.doctor.command import examine_member
@@ -26,7 +27,7 @@ from unisono.replication.protocol.pair import BOTH_WROTE
 from unisono.replication.status import StoreWait
 from unisono.store import limits
 from unisono.store.commands.member.service import Health
-from unisono.store.metrics import WAIT_KINDS
+from unisono.store.metrics import WAIT_KINDS, measure_store
 from unisono.store.server.admin.overview import ClientSummary, Overview, decode_overview
 from unisono.store.server.queries import monitoring
 from unisono.store.server.queries.monitoring import summarize_member
@@ -312,7 +313,7 @@ def test_queues_are_counted_exactly_and_listed_by_urgency(
         for name in "old", "poison":
             await node.delete(name)
         store = await read(node)
-        assert astuple(store.jobs) == (5, 1, 0, 0, pytest.approx(0, abs=2), 0, None, 0)
+        assert astuple(store.jobs) == (5, 1, 0, 0, pytest.approx(0, abs=2), 0, None, 1)
         assert ([*store.queues], store.queue_count) == ([*"abcd"], 6)
 
     simulate(Cluster(1), work, tmp_path)
@@ -367,5 +368,12 @@ def test_oldest_running_job_is_shown_with_its_holder_to_those_who_may_read_it() 
             assert (hidden.running_seconds >= 90, hidden.oldest_running) == (True, None)
         await asyncio.sleep(1)
         assert (await read(node)).jobs.running_seconds == 0
+
+        await node.delete("mail")
+        assert read_values(await node.admin.metrics())["unisono_store_failed_attempts_total",] == 1
+        restore(copy := Catalog(), node._route.member.catalog)
+        assert copy.objects.queues.totals.failures == 1
+        restarted = replace(store, is_available=False, age_seconds=None)
+        assert not [x for x in measure_store(restarted) if "failed" in x.family.name and x.samples]
 
     simulate(Cluster(1), work)

@@ -6,7 +6,6 @@ member has revealed to this reader. They never name another object, a lock or a 
 
 from collections.abc import Callable, Mapping
 from itertools import accumulate
-from operator import attrgetter
 from typing import Final, TypeAlias, get_args
 
 from unisono._daemon.metrics import SUM, Family, Kind, Measured, Sample, measure, number
@@ -22,7 +21,7 @@ from unisono.engine.metrics import (
 )
 from unisono.replication.latency import BUCKET_SECONDS, Latency
 from unisono.replication.status import StoreWait
-from unisono.store.server.admin.overview import Overview, Verdict
+from unisono.store.server.admin.overview import Overview, QueueSummary, Verdict
 
 _Reader: TypeAlias = Callable[[Overview], float | Mapping[str, float] | None]
 """Returns a metric's value, its values by label, or None if it does not apply."""
@@ -79,12 +78,20 @@ def _job_readers(
     field: str, name: str, help_text: str, kind: Kind = Kind.GAUGE
 ) -> dict[Family, _Reader]:
     """Return the metric for all queues together, and the one for each listed queue."""
-    read = attrgetter(field)
+
+    def read(store: Overview, jobs: QueueSummary) -> float | None:
+        # A member that has restarted may be behind, and a counter that falls reads as a burst.
+        is_behind = kind is Kind.COUNTER and store.age_seconds is None
+        return None if is_behind else getattr(jobs, field)
+
+    def read_each(store: Overview) -> dict[str, float]:
+        return {x: n for x, jobs in store.queues.items() if (n := read(store, jobs)) is not None}
+
+    each_text = f"{help_text}, for up to 100 readable queues."
     return {
-        _family(kind, name, f"{help_text}, over all queues."): lambda store: read(store.jobs),
-        _family(kind, f"queue_{name}", f"{help_text}, for up to 100 readable queues.", "queue"):
-            lambda store: {x: read(y) for x, y in store.queues.items() if read(y) is not None},
-    }  # fmt: skip
+        _family(kind, name, f"{help_text}, over all queues."): lambda x: read(x, x.jobs),
+        _family(kind, f"queue_{name}", each_text, "queue"): read_each,
+    }
 
 
 STORE_UP: Final = _gauge("up", "1 if the member responded, 0 otherwise.")

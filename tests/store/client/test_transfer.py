@@ -5,7 +5,7 @@ import io
 import json
 import re
 from collections.abc import Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -162,7 +162,8 @@ def test_a_backup_exports_like_the_store_in_little_memory(
     admin.restore_backup(backup, tmp_path / "directory", new_key=True)
     admin.backup_store(tmp_path / "directory", tmp_path / "offline")
     for path in "backup", "directory", "offline":
-        assert admin.export_objects(tmp_path / path, io.BytesIO(), "visits") == 1
+        with allocating_less_than(12 * MIB) if path == "directory" else nullcontext():
+            assert admin.export_objects(tmp_path / path, io.BytesIO(), "visits") == 1
     with pytest.raises(UsageError, match="no object named 'visit'"):
         admin.export_objects(backup, tmp_path / "export", "visit")
     with pytest.raises(UsageError, match="is not an export"):

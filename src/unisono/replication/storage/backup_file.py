@@ -1,7 +1,7 @@
 """The backup format: a sequence of typed frames under one running checksum."""
 
 import os
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from enum import IntEnum
 from pathlib import Path
 from struct import Struct as Layout
@@ -13,12 +13,12 @@ from msgspec import msgpack
 from unisono._base.errors import StorageError
 from unisono._base.limits import MIB
 from unisono._os.linux.files import unknown_format, write_atomically
-from unisono.replication.protocol.log import LogEntry
 from unisono.replication.protocol.storage import Contents, Metadata, SnapshotHeader
 from unisono.replication.storage.layout import read_start
 from unisono.replication.storage.records import (
     FORMAT_VERSION,
     SQLITE_MAGIC,
+    NewSpool,
     Progress,
     check_version,
     cut_into_batches,
@@ -88,18 +88,15 @@ def _encode(log: NamedLog) -> Iterator[tuple[_Kind, bytes]]:
 
 
 def read_backup(
-    file: BinaryIO, path: Path, progress: Progress, take: Callable[[bytes], None] | None = None
+    file: BinaryIO, path: Path, progress: Progress, new_spool: NewSpool = list
 ) -> NamedLog:
     """Return the log in a backup, which may be a pipe. `path` is its name in messages.
-
-    If `take` is given, it gets the chunks of the snapshot instead, as they are read.
 
     Raises:
         StorageError: Unless the backup is complete and intact.
     """
     log: NamedLog | None = None
-    chunks: list[bytes] = []
-    entries: list[LogEntry] = []
+    chunks, entries = new_spool(), new_spool()
     with known_encoding(path):
         _check_preamble(file, path)
         for kind, payload in _read_frames(file, path, progress):
@@ -108,9 +105,10 @@ def read_backup(
                 refuse_other_level(metadata, path)
                 log = NamedLog(name, Contents(metadata, snapshot, chunks, entries))
             elif kind == _Kind.CHUNK:
-                (take or chunks.append)(payload)
+                chunks.append(payload)
             elif kind == _Kind.ENTRIES:
-                entries += decode_entries(payload)
+                for entry in decode_entries(payload):
+                    entries.append(entry)
             else:
                 raise unknown_format(path)
     if log is None:

@@ -7,10 +7,11 @@ those that lack space with blocks from its `Reserve`.
 from __future__ import annotations
 
 import sqlite3
+from collections import deque
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from time import monotonic
-from typing import Final
+from typing import Any, Final
 
 from msgspec import DecodeError, msgpack
 from msgspec.structs import replace
@@ -140,7 +141,8 @@ class LogStore:
 
     def _read(self, resources: ExitStack, streams: bool) -> Contents:
         files = self._files
-        stored = self._stored = StoredLog(files, read_witness(files.witness), not streams)
+        spools = (deque[Any](maxlen=0),) * 2 if streams else ([], [])
+        stored = self._stored = StoredLog(files, read_witness(files.witness), *spools)
         self._witness = self._database = database = None
         if stored.witness is not None:
             self._witness = resources.enter_context(closing(WitnessWriter(files.witness)))

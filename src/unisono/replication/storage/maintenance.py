@@ -15,6 +15,8 @@ import pwd
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
+from functools import partial
+from itertools import takewhile
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final, TypeAlias
@@ -64,6 +66,7 @@ from unisono.replication.storage.layout import (
 )
 from unisono.replication.storage.log_store import LogStore
 from unisono.replication.storage.records import (
+    NewSpool,
     Progress,
     connect_read_only,
     cut_into_batches,
@@ -87,19 +90,19 @@ def _ignore_progress(_done: int, _total: int) -> None:
 # -- Inspection ------------------------------------------------------------------------------------
 
 
-def read_log(path: Path, progress: Progress | None = None) -> NamedLog:
+def read_log(path: Path, progress: Progress | None = None, new_spool: NewSpool = list) -> NamedLog:
     """Read and verify a data directory or a backup without modifying it.
 
     The member may be running; the log is then read as of one transaction. Chunks and entries are
-    lists. A damaged log is reported in its `Contents`, under its file name if its own name is lost.
-    A damaged backup is an error.
+    collected in the results of `new_spool`. A damaged log is reported in its `Contents`, under its
+    file name if its own name is lost. A damaged backup is an error.
     """
     progress = progress or _ignore_progress
     with storage_errors("read", path):
         if not path.is_dir():
             with path.open("rb") as file:
-                return read_backup(file, path, progress)
-        stored = read_directory(path, progress)
+                return read_backup(file, path, progress, new_spool)
+        stored = read_directory(path, progress, new_spool)
         return NamedLog(_name(stored), stored.to_contents())
 
 
@@ -128,11 +131,11 @@ def replay(contents: Contents, machine: StateMachine, progress: Progress | None 
                 receiver.add(record)
         executor.restore(contents.snapshot, receiver)
     commit = contents.metadata.commit if contents.metadata else 0
-    committed = [entry for entry in contents.entries if entry.index <= commit]
-    for done, entry in enumerate(committed, 1):
+    start = executor.position.index
+    for entry in takewhile(lambda each: each.index <= commit, contents.entries):
         executor.execute(entry)
         if progress is not None:
-            progress(done, len(committed))
+            progress(entry.index - start, commit - start)
     return executor
 
 
@@ -300,7 +303,8 @@ def _salvage(stored: StoredLog) -> Contents:
     if not contents.damage:
         return contents
     prefix = read_verified_prefix(stored.files, stored.witness)
-    return Contents(contents.metadata, prefix.snapshot, prefix.chunks, prefix.entries)
+    chunks = prefix.chunks if prefix.snapshot else []  # only all of them have a checksum
+    return Contents(contents.metadata, prefix.snapshot, chunks, prefix.entries)
 
 
 def _force(contents: Contents, *, is_restored: bool) -> Contents:
@@ -370,7 +374,7 @@ def _rewrite(stored: StoredLog, contents: Contents, changes: list[Change]) -> No
 # -- Reading a data directory ----------------------------------------------------------------------
 
 
-def read_directory(directory: Path, progress: Progress) -> StoredLog:
+def read_directory(directory: Path, progress: Progress, new_spool: NewSpool = list) -> StoredLog:
     """Return the log of a data directory. `progress` counts bytes."""
     check_layout(directory)
     if not has_log(directory):
@@ -384,27 +388,30 @@ def read_directory(directory: Path, progress: Progress) -> StoredLog:
         done = min(done + size, total)
         progress(done, total)
 
-    stored = _read_with_retries(files, on_bytes)
+    stored = _read_with_retries(files, partial(_read_once, files, on_bytes, new_spool))
     progress(total, total)
     return stored
 
 
-def _read_with_retries(files: LogFiles, on_bytes: Callable[[int], object]) -> StoredLog:
+def _read_with_retries(files: LogFiles, read: Callable[[], StoredLog]) -> StoredLog:
     """Read a log, and try again if its member may have started or stopped in the meantime."""
     with storage_errors("read", files.database):
         for _ in range(READ_ATTEMPTS_MAX - 1):
             before = _stat_files(files)
             try:
-                stored = _read_once(files, on_bytes)
+                stored = read()
             except (FileNotFoundError, sqlite3.OperationalError):
                 continue
             if not (stored.new_damage or stored.is_rolled_back) or _stat_files(files) == before:
                 return stored
-        return _read_once(files, on_bytes)
+        return read()
 
 
-def _read_once(files: LogFiles, on_bytes: Callable[[int], object]) -> StoredLog:
-    stored = StoredLog(files, read_witness(files.witness))  # first, so that it is a lower bound
+def _read_once(
+    files: LogFiles, on_bytes: Callable[[int], object], new_spool: NewSpool
+) -> StoredLog:
+    witness = read_witness(files.witness)  # first, so that it is a lower bound
+    stored = StoredLog(files, witness, new_spool(), new_spool())
     if stored.check_file():
         with connect_read_only(files) as database:
             stored.read(database, on_bytes)

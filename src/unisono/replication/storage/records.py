@@ -12,7 +12,7 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from struct import Struct as Layout
 from tempfile import TemporaryDirectory
-from typing import Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, Protocol, TypeAlias, TypeVar
 from zlib import crc32
 
 from msgspec import DecodeError, Struct, msgpack
@@ -36,11 +36,25 @@ _UINT32: Final = Layout("<I")
 _ENVELOPE: Final = Layout("<II")
 """The version and the payload's length. Every future version must keep this layout."""
 
+_T = TypeVar("_T")
+
 Progress: TypeAlias = Callable[[int, int], object]
 """A callback that receives the amount of work done and the total amount."""
 
 decode_entries: Final = msgpack.Decoder(list[LogEntry]).decode
 decode_header: Final = msgpack.Decoder(SnapshotHeader).decode
+
+
+class Spool(Protocol[_T]):
+    """Collects the chunks or the entries of a log, as a list does."""
+
+    def append(self, item: _T, /) -> None:
+        """Add an item at the end."""
+
+    def __iter__(self) -> Iterator[_T]: ...
+
+
+NewSpool: TypeAlias = Callable[[], Spool[Any]]
 
 
 class FileId(NamedTuple):

@@ -42,6 +42,7 @@ from unisono.replication.storage.records import (
     Extent,
     FileId,
     Manifest,
+    Spool,
     check_version,
     decode_entries,
     decode_header,
@@ -82,12 +83,11 @@ class StoredLog:
 
     files: LogFiles
     witness: Witness | None
-    keeps_data: bool = True
-    """Whether `read` collects the chunks and entries. If not, `stream` reads them again."""
+    chunks: Spool[bytes] = field(default_factory=list)
+    entries: Spool[LogEntry] = field(default_factory=list)
+    """Where `read` collects the data. If they keep nothing, `stream` reads it again."""
     manifest: Manifest | None = None
     snapshot: SnapshotHeader | None = None
-    chunks: list[bytes] = field(default_factory=list)
-    entries: list[LogEntry] = field(default_factory=list)
     new_damage: str = ""
     """The first problem with the current files."""
     journaled: list[LogEntry] = field(default_factory=list)
@@ -181,11 +181,10 @@ class StoredLog:
             self._read_journal()
             manifest = self.best_manifest
             if manifest is not None and not manifest.damage:
-                chunks = self._read_snapshot(database, manifest.snapshot, on_bytes)
-                self.chunks = [chunk for chunk in chunks if self.keeps_data]
+                for chunk in self._read_snapshot(database, manifest.snapshot, on_bytes):
+                    self.chunks.append(chunk)
                 for entry in self._read_entries(database, manifest, on_bytes):
-                    if self.keeps_data:  # those before any damage can be salvaged
-                        self.entries.append(entry)
+                    self.entries.append(entry)  # those before any damage can be salvaged
             _check_structure(database)
         database.rollback()
 

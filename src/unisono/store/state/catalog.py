@@ -123,6 +123,7 @@ _LOCKS_TAG: Final = b"L"
 _LEASE_TAG: Final = b"E"
 _EXPIRIES_TAG: Final = b"X"
 _CLOCK_TAG: Final = b"C"
+_FAILURES_TAG: Final = b"F"
 _LOCK_RECORDS_PER_CHUNK: Final = 16
 """They take about 10 ms to index."""
 _HISTORY_SHARE: Final = 8
@@ -561,10 +562,12 @@ class Catalog:
             self._drop_history(written)
 
     def _drop_history(self, name: bytes) -> None:
+        """Discard a history. That changes nothing else, since an offline export keeps none."""
         target = self.objects[name]
         assert type(target.state) is DictState
         target.state.drop_history()
-        self._settle(target)
+        self.objects.on_changed(target, 0)
+        self._effects.append(Wake(name))
 
     def _delete_object(self, name: bytes) -> bool:
         """Remove an object of any type. Return False if there is none."""
@@ -776,10 +779,12 @@ class Catalog:
             self.last_job,
             self.revocations,
         )
+        failures = self.objects.queues.failures  # there are none below level 6
         return chain(
             [_HEADER_TAG + msgpack.encode(header)],
             [_EXPIRIES_TAG + msgpack.encode(self.expiries)] if self.expiries else [],
             [_CLOCK_TAG + self.objects.clock.snapshot()] if self.objects.clock.is_active else [],
+            [_FAILURES_TAG + msgpack.encode(failures)] if failures else [],
             self.objects.snapshot(),
             (_LEASE_TAG + record for record in self.leases.snapshot()),
             (
@@ -803,6 +808,7 @@ class Catalog:
         self.floor, self.used_bytes = header.floor, snapshot.objects.charged_bytes
         self.objects = snapshot.objects.finish()
         self.objects.history_growth = header.history_growth
+        self.objects.queues.failures = snapshot.failures
         self.objects.clock.is_active = self.level >= STORE_CLOCK_LEVEL
         self.capacities, self.last_job = header.capacities, header.last_job
         self.revocations, self.expiries = header.revocations, snapshot.expiries
@@ -919,6 +925,7 @@ class CatalogReceiver:
         self.leases: list[LeaseRecord] = []
         self.locks = LockTable(catalog.leases, catalog._effects)
         self.expiries: Expiries = {}
+        self.failures = 0
 
     def add(self, record: bytes) -> None:
         """Add the next record. Raises WireError if it is malformed."""
@@ -935,6 +942,8 @@ class CatalogReceiver:
                 self.objects.clock.load(record[1:])
             elif tag == _EXPIRIES_TAG:
                 self.expiries = msgpack.decode(record[1:], type=Expiries)
+            elif tag == _FAILURES_TAG:
+                self.failures = msgpack.decode(record[1:], type=int)
             else:
                 self.objects.add(record)
         except (DecodeError, UnicodeDecodeError) as error:

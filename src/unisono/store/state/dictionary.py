@@ -37,7 +37,7 @@ from unisono.store.limits import (
     WATCH_HISTORY_BYTES_MAX,
 )
 from unisono.store.state.commands import ObjectState, clock_query, command, query
-from unisono.store.state.heap import new_block
+from unisono.store.state.containers import containers
 from unisono.store.state.leases import LeaseTable
 from unisono.store.state.tables import UNSET, KeyTable, NumberTable
 from unisono.store.state.timers import DUE, SERIAL, TIMER_COLUMNS, Timer, Timers
@@ -963,7 +963,7 @@ class _Groups(Collection):
     """Encoded event groups, oldest first. They are few enough to be copied for an image."""
 
     def __init__(self) -> None:
-        self.items: list[bytes] = new_block([])
+        self.items: list[bytes] = containers.get().new_history()
 
     def __len__(self) -> int:
         return len(self.items)
@@ -975,4 +975,4 @@ class _Groups(Collection):
         return (encode([*labels, [group for _, group in run]]) for _, run in runs)
 
     def load(self, entries: list[bytes], *fields: object) -> None:
-        self.items += entries
+        self.items.extend(entries)

@@ -5,6 +5,7 @@ from hashlib import sha256
 from itertools import chain, islice
 from typing import Final, NamedTuple
 
+from unisono.store.state.containers import containers
 from unisono.store.state.job_rows import READY, RESERVED, WAITING, Row
 from unisono.store.state.tables import NUMBER_BYTES, UNSET, NumberTable, SortedList
 from unisono.store.wire.calls import JOB_STATES
@@ -48,7 +49,7 @@ class JobIndexes:
     def __init__(self) -> None:
         self._lanes: list[dict[int, SortedList]] = [{} for _ in JOB_STATES]
         """The places of waiting jobs and the IDs of the others. Only ready ones have priorities."""
-        self.moved: dict[int, int] = {}
+        self.moved: dict[int, int] = containers.get().new_dict()
         """The waiting jobs whose place is not their ID, by place."""
         self.counts = [0] * len(JOB_STATES)
         self.tickets: dict[int, dict[int, int]] = {}

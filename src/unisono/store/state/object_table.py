@@ -25,6 +25,7 @@ from unisono.store import limits
 from unisono.store.state import heap
 from unisono.store.state.collection_types import CounterState, SetState
 from unisono.store.state.commands import ImageLoader, ObjectState
+from unisono.store.state.containers import containers
 from unisono.store.state.dictionary import DictState
 from unisono.store.state.job_indexes import JobCounts
 from unisono.store.state.job_queue import QueueState
@@ -110,7 +111,7 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
     """
 
     def __init__(self, leases: LeaseTable) -> None:
-        self.running: dict[bytes, CatalogObject] = heap.Directory()
+        self.running: dict[bytes, CatalogObject] = containers.get().new_directory()
         """The objects that are not packed. They include all that have their own clock."""
         self.names = SortedList()
         self.queues = QueueIndex()
@@ -119,7 +120,7 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
         """The size of all watch histories."""
         self.history_growth = 0
         self._leases = leases
-        self._packed: dict[bytes, bytes] = {}
+        self._packed: dict[bytes, bytes] = containers.get().new_dict()
         self._cache: OrderedDict[bytes, None] = OrderedDict()
         self._histories = SortedList()
         """The epoch and name of each object that has a watch history."""
@@ -330,12 +331,14 @@ def _pack(records: list[bytes]) -> bytes:
 class QueueIndex:
     """The totals of all queues, so that monitoring neither visits nor unpacks each of them.
 
-    It is derived from the rows of the objects, and no command depends on it.
+    All but `failures` is derived from the rows of the objects. No command depends on it.
     """
 
     def __init__(self) -> None:
         self.count = 0
-        self._ready = self._delayed = self._reserved = self._dead = self._failures = 0
+        self.failures = 0
+        """This includes deleted queues, since Prometheus takes any decrease for a reset to 0."""
+        self._ready = self._delayed = self._reserved = self._dead = 0
         self._names, self._with_dead = SortedList(), SortedList()
         self._by_age = SortedList()
         """The due time and name of each queue that has a ready job."""
@@ -354,7 +357,7 @@ class QueueIndex:
         self._delayed += new.delayed - old.delayed
         self._reserved += new.reserved - old.reserved
         self._dead += new.dead - old.dead
-        self._failures += new.failures - old.failures
+        self.failures += max(new.failures - old.failures, 0)
         if old.oldest != new.oldest:
             if old.oldest:
                 self._by_start.remove((old.oldest, name))
@@ -380,7 +383,7 @@ class QueueIndex:
         due_at = None if oldest is None else int.from_bytes(oldest[:_RANK_BYTES])
         counts = self._ready, self._delayed, self._reserved, self._dead
         running, _ = next(self._by_start.starting_at(()), (None, b""))
-        return JobCounts(*counts, due_at, self._failures, running)
+        return JobCounts(*counts, due_at, self.failures, running)
 
     def select(self, prefixes: tuple[bytes, ...], count: int) -> list[bytes]:
         """Return up to `count` names with one of `prefixes`, first those that need attention."""

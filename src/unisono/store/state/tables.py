@@ -32,6 +32,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 from msgspec import Struct
 
 from unisono.store.limits import IMAGE_RECORD_BYTES, KEY_PAGE_BYTES, KEYS_PER_PAGE_MAX
+from unisono.store.state.containers import containers
 from unisono.store.state.heap import Blocks, new_block
 from unisono.store.state.tracked_values import Collection, Journal
 from unisono.store.wire.keys import StoredKey
@@ -73,7 +74,7 @@ class _Ranking:
     __slots__ = ("minima", "order", "stale")
 
     def __init__(self) -> None:
-        self.minima: dict[bytes, int] = {}
+        self.minima: dict[bytes, int] = containers.get().new_dict()
         self.order = SortedList()
         self.stale: set[bytes] = set()
         """The pages whose minimum may have changed, or that may be gone."""
@@ -101,7 +102,7 @@ class Table(Collection, Mapping[K, bytes]):
         self._unset = array("Q", [UNSET] * columns)
         self._rankings = {column: _Ranking() for column in ranked}
         self._count = self._epoch = 0
-        self._pages = Blocks([self._new_page([], array("Q"))])
+        self._pages = containers.get().new_blocks(self._new_page([], array("Q")))
         self._bounds = new_block([b""])
         """The lowest head that belongs in each page."""
         self._last_key: object = _NO_KEY
@@ -589,7 +590,7 @@ class SortedList:
     __slots__ = ("_blocks", "_bounds")
 
     def __init__(self) -> None:
-        self._blocks: list[list[Any]] = Blocks([[]])
+        self._blocks: list[list[Any]] = containers.get().new_blocks([])
         self._bounds: list[Any] = []
         """For each block but the last, an upper bound that is below all items of the next one."""
 
@@ -642,5 +643,5 @@ class SortedList:
         """Iterate over the items that are not less than `low`. The list must not change."""
         number = bisect_left(self._bounds, low)
         block = self._blocks[number]
-        later = chain.from_iterable(islice(self._blocks, number + 1, None))
-        return chain(islice(block, bisect_left(block, low), None), later)
+        later = map(self._blocks.__getitem__, range(number + 1, len(self._blocks)))
+        return chain(islice(block, bisect_left(block, low), None), chain.from_iterable(later))

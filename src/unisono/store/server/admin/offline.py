@@ -1,30 +1,30 @@
 """Operations on the files of a data directory or a backup. They need no node and no majority."""
 
 import os
-from collections.abc import Callable
-from contextlib import closing
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from functools import partial
+from itertools import takewhile
+from operator import methodcaller
 from pathlib import Path
-from tempfile import SpooledTemporaryFile
-from typing import Any, BinaryIO, Literal, TypeAlias, cast
+from typing import Any, Literal, TypeAlias, cast
 
 from unisono._base.conditions import Code, Condition
 from unisono._base.errors import StorageError, UsageError, WireError
-from unisono._base.limits import MIB, REPLICA_GROUP_PREFIX
+from unisono._base.limits import REPLICA_GROUP_PREFIX
 from unisono._os.callbacks import guard_observer
 from unisono.replication.admin import AIS_LOG_NAME, NO_OBJECTS
 from unisono.replication.levels import LEVELS
 from unisono.replication.protocol.executor import StateMachine
 from unisono.replication.protocol.planning import check_level
-from unisono.replication.protocol.storage import RecordAssembler, cut_into_chunks
 from unisono.replication.status import StoreMember, StoreStatus, report
 from unisono.replication.storage import maintenance
-from unisono.replication.storage.backup_file import NamedLog, read_backup
-from unisono.replication.storage.records import storage_errors
+from unisono.replication.storage.backup_file import NamedLog
+from unisono.store.server.admin.paging import paging
 from unisono.store.state.catalog import Catalog, ObjectInfo
-from unisono.store.state.image_windows import ObjectDumper
-from unisono.store.state.object_table import IMAGE_TAG, OBJECT_TAG
+from unisono.store.state.object_table import CatalogObject
+from unisono.store.wire.calls import DumpPage
 from unisono.store.wire.export_files import ExportFile, File, NothingToExport
 
 StrPath: TypeAlias = str | os.PathLike[str]
@@ -109,7 +109,8 @@ def read_object(path: StrPath, name: str, *, progress: Progress | None = None) -
         UsageError: If there is no such object.
     """
     progress = guard_observer("progress", progress, 2)
-    return _replay(maintenance.read_log(Path(path), progress), progress).export(name)
+    with _open_catalog(path, progress) as catalog:
+        return catalog.export(name)
 
 
 def export_objects(
@@ -117,8 +118,7 @@ def export_objects(
 ) -> int:
     """Write objects of a backup or a data directory as JSON Lines, like `Admin.export_objects`.
 
-    A backup from a running member is read in constant memory, and its largest selected object is
-    spooled to a temporary file. Any other source is replayed in memory, as in `read_object`.
+    The data passes through a temporary file, so its amount hardly affects the memory that is used.
 
     Args:
         path: The backup file or data directory.
@@ -131,54 +131,41 @@ def export_objects(
         The number of records.
 
     Raises:
-        StorageError: If the files at `path` are unreadable or damaged.
+        StorageError: If the files at `path` are unreadable or damaged, or temporary space runs out.
         UsageError: If there is no such object, or `file` exists and is not an export.
         OSError: If `file` cannot be written.
     """
     progress, wanted = guard_observer("progress", progress, 2), name.encode()
-    selects = (lambda each: each.startswith(wanted)) if prefix else wanted.__eq__
-    catalog, read_records = _open_snapshot(Path(path), progress)
-    with closing(ExportFile(file)) as target, SpooledTemporaryFile(MIB) as spool:
-        dumper = ObjectDumper(catalog, selects, target.write, cast("BinaryIO", spool))
-        read_records(dumper.add)
-        dumper.finish()
-        if not dumper.count:
+    selects = methodcaller("startswith", wanted) if prefix else wanted.__eq__
+    with closing(ExportFile(file)) as target, _open_catalog(path, progress) as catalog:
+        objects, done = catalog.objects, 0
+        for each in takewhile(selects, objects.names.starting_at(wanted)):
+            summary, done = catalog.summarize(each), done + 1
+            for page in _dump(objects[each], objects.clock.clock_ms):
+                target.write(summary.name, summary.type_name, page)
+                progress(target.count, 0)
+        if not done:
             raise NothingToExport(name, is_prefix=prefix)
         target.finish()
     return target.count
 
 
-def _open_snapshot(
-    path: Path, progress: Progress
-) -> tuple[Catalog, Callable[[Callable[[bytes], None]], object]]:
-    """Verify a log. Return its catalog, which may lack the objects, and a reader of its records."""
-    tables: list[bytes] = []
+def _dump(target: CatalogObject, store_clock_ms: int) -> Iterator[DumpPage]:
+    """Yield the pages of an object, with its timers as they were at the last tick."""
+    state: Any = target.state
+    clock_ms = state.timers.clock_ms if state.timers else 0
+    if target.schedule:
+        clock_ms = store_clock_ms + target.schedule.offset_ms
+    yield (page := state.dump(clock_ms, None))
+    while page[1] is not None:
+        yield (page := state.dump(clock_ms, page[1]))
 
-    def read_file(take: Callable[[bytes], None]) -> NamedLog:
-        def split(chunk: bytes) -> None:
-            for record in assembler.feed(chunk):
-                take(record)
 
-        assembler = RecordAssembler()
-        with path.open("rb") as file:
-            return read_backup(file, path, progress, split)
-
-    def keep_tables(record: bytes) -> None:
-        if not record.startswith((OBJECT_TAG, IMAGE_TAG)):
-            tables.append(record)
-
-    def read_memory(take: Callable[[bytes], None]) -> None:
-        for record in catalog.objects.snapshot():
-            take(record)
-
-    if path.is_file():
-        with storage_errors("read", path):
-            log = read_file(keep_tables)
-        if not log.contents.entries:
-            contents = log.contents._replace(chunks=cut_into_chunks(tables, MIB))
-            return _replay(log._replace(contents=contents), None), read_file
-    catalog = _replay(maintenance.read_log(path, progress), progress)
-    return catalog, read_memory
+@contextmanager
+def _open_catalog(path: StrPath, progress: Progress) -> Iterator[Catalog]:
+    """Verify and replay a log, and provide its state, most of which is in a temporary file."""
+    with paging() as pager:
+        yield _replay(maintenance.read_log(Path(path), progress, pager.new_spool), progress)
 
 
 def backup_store(data_dir: StrPath, path: StrPath, *, progress: Progress | None = None) -> None:
