@@ -11,6 +11,7 @@ CURRENT: Final = "Unisono"
 TLS: Final = "Unisono, TLS"
 LEASED: Final = "Unisono, leased"
 BLOCKING: Final = "Unisono, one job at a time"
+PREFETCHING: Final = "Unisono, with prefetch"
 KNET: Final = "Unisono on knet"
 POSTGRES: Final = "PostgreSQL"
 ETCD: Final = "etcd"
@@ -165,12 +166,11 @@ def comparison(results: Results) -> str:
         elif row not in DETAILS:
             speeds = ("" if x.startswith(CURRENT) else describe_speed(result, x) for x in systems)
             lines.append([f"*{CURRENT} is*", *speeds])
-        if BLOCKING in systems:
+        for own in [each for each in (BLOCKING, PREFETCHING) if each in systems]:
             speeds = (
-                "" if x.startswith(CURRENT) else describe_speed(result, x, BLOCKING)
-                for x in systems
+                "" if x.startswith(CURRENT) else describe_speed(result, x, own) for x in systems
             )
-            lines.append(["*one job at a time, it is*", *speeds])
+            lines.append([f"*{own.removeprefix(f'{CURRENT}, ')}, it is*", *speeds])
         if LEASED in systems and row not in DETAILS:
             speeds = ("" if x == LEASED else describe_speed(result, x, LEASED) for x in systems)
             lines.append(["*with the lease, it is*", *speeds])

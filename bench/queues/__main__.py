@@ -26,7 +26,7 @@ from bench.applications.systems import (
     read_line,
 )
 from bench.pairs import ROUNDS, alternate
-from bench.queues.libraries import DRAMATIQ_PREFETCH
+from bench.queues.libraries import PREFETCH
 from bench.queues.worker import map_counts
 from bench.results import ROOT, run_metadata, save
 from tests.rigs.processes.downloads import DOWNLOADS
@@ -40,6 +40,7 @@ LIBRARIES: Final = (
 SYSTEMS: Final = {
     "Unisono": report.CURRENT,
     "BlockingUnisono": report.BLOCKING,
+    "PrefetchingUnisono": report.PREFETCHING,
     "Procrastinate": "Procrastinate",
     "Dramatiq": "Dramatiq",
     "Arq": "arq",
@@ -87,8 +88,9 @@ class Workers:
 
     def measure_rate(self, workers: int, seconds: float) -> float:
         """Return the jobs per second from a backlog that lasted `seconds` in the last round."""
-        # With a short backlog, Dramatiq's first workers would prefetch all of it.
-        least = PREFETCHES_MIN * DRAMATIQ_PREFETCH * workers * (self._library == "Dramatiq")
+        # With a short backlog, the first workers would prefetch all of it.
+        prefetches = self._library in ("Dramatiq", "PrefetchingUnisono")
+        least = PREFETCHES_MIN * PREFETCH * workers * prefetches
         jobs = self._allot(max(FIRST_JOBS, least, round(self._rates.get(workers, 0) * seconds)))
         call(self._processes, [["put", jobs[n], jobs.stop, WORKERS] for n in range(WORKERS)])
         call(self._processes[:workers], [["start"]] * workers)

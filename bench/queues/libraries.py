@@ -13,7 +13,8 @@ PADDING: Final = "x" * 100
 CONCURRENCY: Final = 64
 """The jobs in progress in one process, in the libraries that use asyncio."""
 DRAMATIQ_THREADS: Final = 16
-DRAMATIQ_PREFETCH: Final = 128
+PREFETCH: Final = 128
+"""The jobs that one process may hold, in the libraries that fetch them in batches."""
 POLL_SECONDS: Final = 0.01
 """The longest pause of the workers that poll. Their defaults are 0.5 s and 1 s."""
 Handler = Callable[[int, float], None]
@@ -88,7 +89,9 @@ class Unisono(Asynchronous):
 
 
 class BlockingUnisono(Unisono):
-    """One job at a time."""
+    """One job at a time, with a commit for each."""
+
+    prefetch = 1
 
     def __init__(self, address: str, handle: Handler) -> None:
         from unisono import blocking
@@ -103,12 +106,17 @@ class BlockingUnisono(Unisono):
             self._handle(job.value["number"], job.value["put_at"])
 
         self._flag = threading.Event()
-        self._thread = threading.Thread(target=lambda: self._jobs.consume(handler, stop=self._flag))
+        consume = partial(self._jobs.consume, handler, stop=self._flag, prefetch=self.prefetch)
+        self._thread = threading.Thread(target=consume)
         self._thread.start()
 
     def stop(self) -> None:
         self._flag.set()
         self._thread.join()
+
+
+class PrefetchingUnisono(BlockingUnisono):
+    prefetch = PREFETCH
 
 
 class Procrastinate(Asynchronous):
@@ -183,7 +191,7 @@ class Arq(Asynchronous):
 
 class Dramatiq:
     def __init__(self, address: str, handle: Handler) -> None:
-        os.environ["dramatiq_queue_prefetch"] = str(DRAMATIQ_PREFETCH)  # noqa: SIM112  # its spelling
+        os.environ["dramatiq_queue_prefetch"] = str(PREFETCH)  # noqa: SIM112  # its spelling
         self._port, self._handle = int(address), handle
         self._actor = self._declare()
 

@@ -563,6 +563,15 @@ async def take(scene: Scene, size: int) -> None:
     assert len(await scene.jobs.take(size)) == size
 
 
+async def prefetch(scene: Scene, size: int) -> None:
+    async def handle(_job: object) -> None:
+        stop.set()
+
+    stop = asyncio.Event()
+    await scene.jobs.put(0)
+    await scene.jobs.consume(handle, stop=stop, prefetch=size)
+
+
 async def transact(scene: Scene, jobs: int = 0, objects: int = 0) -> None:
     async with scene.client.transaction() as tx:
         for number in range(jobs):
@@ -759,6 +768,7 @@ OBJECTS: dict[str, Row | tuple[Row, ...]] = {
         figures=(limits.QUEUES_PER_WAIT_MAX,),
         mark="long",
     ),
+    "Jobs that consume prefetches": Size(limits.JOBS_PER_STEP_MAX, int, prefetch, "256"),
     "Share of the budget up to which put adds jobs": Capacity(
         limits.PRODUCER_PERCENT_MAX,
         lambda scene, _: scene.jobs.put(bytes(16 * KIB)),

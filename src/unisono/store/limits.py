@@ -150,6 +150,8 @@ JOB_PRIORITY_MAX: Final = 255
 """The highest priority, as in AMQP."""
 JOBS_PER_STEP_MAX: Final = 256
 """Number of jobs that one command reserves or purges, in a few milliseconds."""
+JOB_BATCH_SECONDS_MAX: Final = 0.1
+"""How long `consume` keeps a prefetched job that has not begun, or a finished one to itself."""
 QUEUES_PER_WAIT_MAX: Final = 100
 JOB_ERROR_BYTES_MAX: Final = 500
 RESERVATIONS_PER_LEASE_MAX: Final = 10_000

@@ -98,6 +98,48 @@ def test_first_sigterm_waits_for_the_job(signals: int, jobs_left: int, tmp_path:
         assert (worker.returncode, jobs.count()) == (-signal.SIGTERM, jobs_left)
 
 
+PREFETCHING_WORKER = """
+import asyncio, signal, sys, time
+import unisono
+from unisono import blocking
+
+url, kind = sys.argv[1:]
+observer = blocking.connect(url).open("jobs", blocking.Queue[int])
+
+def handle(job):
+    while job.value == 20 and observer.count(reserved=False) != observer.count() - 1:
+        time.sleep(0.01)  # stuck, also its event loop, until it holds no other job
+    if job.value == 40:
+        signal.raise_signal(signal.SIGTERM)
+
+async def main():
+    async def handle_async(job):
+        handle(job)
+
+    jobs = await unisono.connect(url).open("jobs", unisono.Queue)
+    await jobs.consume(handle_async, prefetch=64)
+
+if kind == "asyncio":
+    asyncio.run(main())
+blocking.connect(url).open("jobs", blocking.Queue[int]).consume(handle, prefetch=64)
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", ["blocking", "asyncio"])
+def test_prefetched_jobs_outlast_a_stuck_one_and_sigterm(kind: str, tmp_path: Path) -> None:
+    (program := tmp_path / "worker.py").write_text(PREFETCHING_WORKER)
+    url = f"unix:{tmp_path}/s"
+    with blocking.embedded("queue", data_dir=tmp_path / "data", serve=[url]) as cluster:
+        jobs = cluster.open("jobs", blocking.Queue[int])
+        with cluster.transaction() as tx:
+            for value in range(100):
+                tx.put(jobs, value)
+        worker = subprocess.run([sys.executable, program, url, kind], timeout=60)
+        assert worker.returncode == -signal.SIGTERM
+        assert [(x.value, x.attempt) for x in jobs.jobs()] == [(n, 0) for n in range(41, 100)]
+
+
 FORKING_WORKER = """
 import os, sys
 from unisono import blocking

@@ -1,6 +1,7 @@
 """What a queue must do with valid commands, written without indexes, batches or timers."""
 
 from dataclasses import dataclass
+from itertools import takewhile
 from typing import Any
 
 from unisono.store import limits
@@ -113,9 +114,12 @@ class QueueModel:
         held = [job for each in self.find(number, key) if (job := self.jobs[each]).holder]
         return bool([*map(self._interrupt, held)])
 
-    def take(self, tickets: list[int], deadline: int | None, is_running: bool = False) -> list[int]:
+    def _list_ready(self) -> list[int]:
         ready = [number for number, job in self.jobs.items() if job.state == "ready"]
-        ready.sort(key=lambda number: (-self.jobs[number].priority, self.jobs[number].place))
+        return sorted(ready, key=lambda x: (-self.jobs[x].priority, self.jobs[x].place))
+
+    def take(self, tickets: list[int], deadline: int | None, is_running: bool = False) -> list[int]:
+        ready = self._list_ready()
         for number, ticket in zip(ready, tickets, strict=False):
             job = self.jobs[number]
             job.state, job.holder, job.attempt = "reserved", (self.lease, ticket), job.attempt + 1
@@ -128,6 +132,23 @@ class QueueModel:
     def discard_and_reserve(self, number: int, ticket: int, deadline: int | None) -> int | None:
         self.discard(number)
         return self.reserve(ticket, deadline)
+
+    def prefetch(self, finished: list[int], tickets: list[int], deadline: int | None) -> list[int]:
+        for number in finished:
+            self.discard(number)
+        count = len([*takewhile(self._may_share_batch, self._list_ready()[: len(tickets)])])
+        if count > 1:
+            return self.take(tickets[:count], None)
+        return self.take(tickets[:1], deadline, is_running=True)
+
+    def _may_share_batch(self, number: int) -> bool:
+        job = self.jobs[number]
+        return job.attempts > 1 and not job.interruptions and job.key is None
+
+    def begin(self, ticket: int, deadline: int | None) -> None:
+        for job in self._find(ticket):
+            if not job.is_running:
+                job.is_running, job.has_deadline = True, deadline is not None
 
     def release(self, ticket: int, delay: int, _error: bytes, keeps_place: object) -> None:
         for job in self._find(ticket):

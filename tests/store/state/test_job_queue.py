@@ -90,6 +90,8 @@ def sample_call(random: Random, name: str, model: QueueModel) -> tuple[Any, ...]
     arguments["reschedule"] = [ticket, b"later", pick((None, 0, 50))]
     arguments["take_back"] = pick(([pick([*held, job]), None], [None, pick(KEYS)]))
     arguments["discard_and_reserve"] = [*arguments["discard"], *arguments["reserve"]]
+    arguments["prefetch"] = [pick(([], held[:2], [job])), *arguments["take"]]
+    arguments["begin"] = arguments["reserve"]
     arguments["cancel"] = arguments["take_back"]
     call = arguments[name.replace("follow_up", "put")]
     if random.random() < 0.1:
@@ -101,8 +103,8 @@ def check_result(model: QueueModel, name: str, call: tuple[Any, ...], result: An
     if type(result) is str:
         assert result.startswith(("UsageError", "Quota"))
         return
-    if result and name in ("reserve", "discard_and_reserve", "take"):
-        result = [row[0] for row in result] if name == "take" else result[0]
+    if result and name in ("reserve", "discard_and_reserve", "take", "prefetch"):
+        result = [row[0] for row in result] if name in ("take", "prefetch") else result[0]
     assert result == getattr(model, name)(*call)
 
 
@@ -170,6 +172,10 @@ BUGS = {
     "release counts": (QueueState, "release", "row.attempt - 1", "row.attempt"),
     "interruptions count": (Row, "is_last_attempt", " - self.interruptions", ""),
     "prefetched job is buried": (QueueState, "take", "is_running=False", "is_running=True"),
+    "batch buries a job": (QueueState, "_count_batchable", "row.attempts == 1", "False"),
+    "culprit hides in batches": (QueueState, "_count_batchable", "row.interruptions", "False"),
+    "batch holds a key": (QueueState, "_count_batchable", "bool(self._keys)", "False"),
+    "waiting job has a deadline": (QueueState, "prefetch", "count], None", "count], deadline_ms"),
     "transfer loses places": (QueueState, "index_loaded", " or any(place)", ""),
     "released job stays ahead": (QueueState, "release", "if keeps_place", "if True"),
     "failed job stays ahead": (QueueState, "_count_failure", "_send_back", "_requeue"),
@@ -324,6 +330,31 @@ def test_each_connection_reserves_a_bounded_number_of_jobs(monkeypatch: pytest.M
     assert replica.run(2, "reserve", (0, None))[0][0] == 3
     replica.run(1, "put", (b"job", 0, 1, 0))
     assert replica.run(1, "discard_and_reserve", (1, 2, None))[0][0] == 4
+
+
+def test_job_that_kills_its_batch_is_buried_alone() -> None:
+    replica, deaths = Replica(), 0
+    replica.run(1, "put", *[(value, 0, 2, 0) for value in (b"good", b"killer", b"good", b"good")])
+    while rows := replica.run(1, "prefetch", ([], [*range(8)], None))[0]:
+        if any(row[1] == b"killer" for row in rows):
+            deaths += 1
+            replica.end_lease(1)
+            replica.run_out_timers()
+        else:
+            replica.run(1, "discard", *[(row[0],) for row in rows])
+    assert [(job["id"], job["state"]) for job in replica.queue.export()] == [(2, "dead")]
+    assert deaths == 1 + limits.JOB_INTERRUPTIONS_MAX
+
+
+def test_batch_ends_at_a_large_value_and_spares_tickets(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "RESERVATIONS_PER_LEASE_MAX", 12)
+    replica, values = Replica(), [b"job"] * 2 + [bytes(limits.JOB_INLINE_BYTES_MAX + 1)]
+    replica.run(1, "put", *[(value, 0, 2, 0) for value in values + [b"job"] * 20])
+    calls = [([], [*range(10 * n, 10 * n + 10)], None) for n in range(10)]
+    *batches, refused = replica.run(1, "prefetch", *calls)
+    assert [*map(len, batches)] == [2, 1, 3, 1, 1, 1, 1, 1, 1]
+    assert refused.startswith("QuotaExceeded('too many jobs reserved")
+    assert replica.run(1, "prefetch", ([99], [99], None)) == [[]]
 
 
 @pytest.mark.parametrize("has_successor", [False, True])

@@ -31,6 +31,11 @@ class Interruptions:
         """
         self._cancellations = _count_cancellations()
 
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether the task has been cancelled since `begin_job`."""
+        return _count_cancellations() > self._cancellations
+
     def include(self, error: BaseException) -> bool:
         """Return True if an error that has ended a handler must also end its consumer."""
         if isinstance(error, Exception):
@@ -40,7 +45,7 @@ class Interruptions:
         if isinstance(error, KeyboardInterrupt | GeneratorExit) or os.getpid() != self._pid:
             return True
         if (asyncio := sys.modules.get("asyncio")) and isinstance(error, asyncio.CancelledError):
-            return _count_cancellations() > self._cancellations
+            return self.is_cancelled
         frames = [frame for frame, _ in walk_tb(error.__traceback__)]
         # gevent throws into a greenlet to stop it, and our calls end a daemon thread at exit.
         origin = str(frames[-1].f_globals.get("__name__")).partition(".")[0]

@@ -64,6 +64,11 @@ def _validate_numbers(name: str, numbers: list[int]) -> None:
     validate_number(name, max(numbers), 0)
 
 
+def _validate_step(name: str, numbers: list[int]) -> None:
+    if type(numbers) is not list or len(numbers) > limits.JOBS_PER_STEP_MAX:
+        raise UsageError(f"expected a list of up to {limits.JOBS_PER_STEP_MAX} {name}s")
+
+
 def _find_common(deadlines: list[int | None]) -> int | None:
     if len({*map(type, deadlines)}) > 1 or deadlines.count(deadlines[0]) < len(deadlines):
         raise UsageError("the reservations have different deadlines")
@@ -503,9 +508,63 @@ class QueueState(JobTable):
     @command(QueueCalls.take)
     def take(self, tickets: list[int], deadline_ms: int | None) -> list[JobRow]:
         """Reserve up to one job for each ticket. The caller may hold them for later."""
-        if type(tickets) is not list or len(tickets) > limits.JOBS_PER_STEP_MAX:
-            raise UsageError(f"expected a list of up to {limits.JOBS_PER_STEP_MAX} tickets")
+        _validate_step("ticket", tickets)
         return self._reserve(tickets, deadline_ms, is_running=False)
+
+    @command(QueueCalls.prefetch)
+    def prefetch(
+        self, finished: list[int], tickets: list[int], deadline_ms: int | None
+    ) -> list[JobRow]:
+        """Delete finished jobs, and reserve either a batch or else one job that runs now.
+
+        The jobs of a batch get their deadline from `begin`, or one that waits would be charged an
+        attempt. Batches leave half of a connection's reservations to its other consumers.
+        """
+        _validate_step("job", finished)
+        _validate_step("ticket", tickets)
+        self._check_reservations(tickets, deadline_ms)
+        if finished:
+            _validate_numbers("job", finished)
+            if {*self.indexes.tickets.get(self._context.lease, {}).values()}.issuperset(finished):
+                self._discard_all(finished)
+            else:
+                for job in finished:
+                    self.discard(job)
+        room = self._count_free_tickets() - limits.RESERVATIONS_PER_LEASE_MAX // 2
+        if (count := self._count_batchable(min(len(tickets), max(room, 0)))) > 1:
+            return self._hand_out(tickets[:count], None, is_running=False)
+        reserve = self._hand_out if finished else self._reserve  # a deletion must not fail
+        return reserve(tickets[:1], deadline_ms, is_running=True)
+
+    def _count_batchable(self, count_max: int) -> int:
+        """Return how many jobs at the front may share a batch.
+
+        A consumer's death interrupts its whole batch, whichever job is to blame. That would bury
+        one that may run only once, and one that has been interrupted may be the culprit. A job with
+        a key has to stay replaceable, and the values of a batch have to fit into one reply.
+        """
+        jobs = [*islice(self.indexes.list_jobs(READY), count_max)]
+        stored = self._rows.read_many(jobs)
+        rows = {data: Row.decode(data) for data in {*stored}}
+        apart = {data for data, row in rows.items() if row.attempts == 1 or row.interruptions}
+        values = self._items.read_many(jobs, limits.JOB_INLINE_BYTES_MAX + 1)
+        has_keys = bool(self._keys)
+        for count, (job, data, value) in enumerate(zip(jobs, stored, values, strict=True)):
+            is_large = len(value) > limits.JOB_INLINE_BYTES_MAX
+            if data in apart or is_large or (has_keys and job in self._keys):
+                return count
+        return len(jobs)
+
+    @command(QueueCalls.begin)
+    def begin(self, ticket: int, deadline_ms: int | None) -> None:
+        """Record that a job of a batch is running, and give it what is left of its deadline."""
+        validate_number("ticket", ticket, 0)
+        if deadline_ms is not None:
+            validate_ttl(deadline_ms, 1)
+        job = self.indexes.tickets.get(self._context.lease, {}).get(ticket)
+        if job and not (row := self._row(job)).is_running:
+            self._rows[job] = row._replace(is_running=True).encode()
+            self.timers.set(job, deadline_ms, self._context.token_base)
 
     @command(QueueCalls.release)
     def release(

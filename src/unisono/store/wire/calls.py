@@ -277,6 +277,10 @@ class QueueCalls:
     discard_and_reserve: CommandType[tuple[int, int, int | None], JobRow | None] = CommandType(
         level=6
     )
+    prefetch: CommandType[tuple[list[int], list[int], int | None], list[JobRow]] = CommandType(
+        level=6
+    )
+    begin: CommandType[tuple[int, int | None], None] = CommandType(level=6)
     take: CommandType[tuple[list[int], int | None], list[JobRow]] = CommandType()
     release: CommandType[tuple[int, int, bytes, bool], None] = CommandType()
     fail: CommandType[tuple[int, bytes, bool], None] = CommandType()

@@ -1,6 +1,6 @@
 """A job queue with retries, deadlines and dead letters.
 
-`Queue` is the API. `reservations` gets jobs for it, and `attempts` runs them.
+`Queue` is the API. `reservations` gets jobs for it, and `attempts` and `prefetch` run them.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from unisono._base.errors import ClusterError, UsageError
 from unisono._base.text import show_value
 from unisono._os.callbacks import check_async_callback, check_callback
 from unisono.store.client.aio.attempts import NextAttempt, Worker
+from unisono.store.client.aio.prefetch import BatchWorker
 from unisono.store.client.aio.primitives import IS_BLOCKING, Call
 from unisono.store.client.aio.reservations import Consumer, Reservation
 from unisono.store.client.aio.session import Session
@@ -235,6 +236,7 @@ class Queue(Generic[V]):
         *,
         deadline: float | timedelta | None = None,
         stop: StopFlag | None = None,
+        prefetch: int = 1,
     ) -> None:
         """Process jobs one at a time, until the caller is stopped or interrupted.
 
@@ -248,14 +250,20 @@ class Queue(Generic[V]):
             stop: An event. Once it is set, this call finishes the current job and returns. Without
                 one, a SIGTERM that the application does not handle ends the process after the
                 current job, provided that this call is in the main thread.
+            prefetch: The most jobs that are reserved at a time, up to 256. Short jobs then share a
+                commit, but a crash may repeat that many, and a job may begin up to 0.1 seconds
+                after it was cancelled or a more urgent one was put.
 
         Raises:
             PermissionDenied: If the client's credentials have been revoked.
             UsageError: If an argument is invalid, or the connection is closed. A handler that
-                cannot be run in this API is refused before the first job.
+                cannot be run in this API is refused before the first job, as is `prefetch` below
+                format level 6.
         """
         (check_callback if IS_BLOCKING else check_async_callback)("handler", handler, 1)
-        await Worker(self._consumer, handler, _to_deadline_ms(deadline), check_stop(stop)).run()
+        validate_number("prefetch", prefetch, 1, JOBS_PER_STEP_MAX)
+        common = self._consumer, handler, _to_deadline_ms(deadline), check_stop(stop)
+        await (Worker(*common) if prefetch == 1 else BatchWorker(*common, prefetch)).run()
 
     async def take(
         self,

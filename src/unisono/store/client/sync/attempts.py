@@ -110,12 +110,20 @@ class Worker(Attempt, Generic[V]):
         while consumer.find_ready((), inf, stop) and not TERMINATION.is_pending:
             self._interruptions.begin_job()  # a cancellation that is still pending ends the request
             with TERMINATION.postponed() if stop is None else nullcontext():
-                self._taken = consumer.request(None, self._deadline_ms, inf, stop)
-                while self._taken:
-                    self._attempt()
+                self._drain()
 
-    def _attempt(self) -> None:
-        job, self._reservation = self._taken.pop()
+    def _drain(self) -> None:
+        """Process jobs until none is ready, and leave nothing uncommitted for SIGTERM to lose."""
+        self._taken = self._consumer.request(None, self._deadline_ms, inf, self._stop)
+        while self._taken:
+            self._attempt(*self._taken.pop())
+
+    @property
+    def _is_stopped(self) -> bool:
+        return TERMINATION.is_pending or (self._stop is not None and self._stop.is_set())
+
+    def _attempt(self, job: Job[V], reservation: Reservation) -> None:
+        self._reservation = reservation
         try:
             with self:
                 self._run_handler(job)
@@ -128,16 +136,16 @@ class Worker(Attempt, Generic[V]):
 
     def _succeed(self) -> None:
         """Ask for the next job together with the acknowledgement, unless this job is the last."""
-        finished, stop = self._reservation, self._stop
-        is_last = TERMINATION.is_pending or (stop is not None and stop.is_set())
+        finished, session = self._reservation, self._consumer.session
+        end, _ = session.find_limits(None, waits=False)  # both requests share one timeout
         try:
-            if finished.is_at_level_6 and not (finished.is_gone or is_last):
+            if finished.is_at_level_6 and not (finished.is_gone or self._is_stopped):
                 self._interruptions.begin_job()
                 # This can fail where the acknowledgement does not, as under a lock that has moved.
                 with suppress(UnisonoError):
-                    request = self._consumer.request
-                    self._taken = request(None, self._deadline_ms, inf, stop, finished)
-            finished.commit_acknowledgement()
+                    options = None, self._deadline_ms, inf, self._stop
+                    self._taken = self._consumer.request(*options, [finished])
+            finished.commit_acknowledgement(end - session.now())
         finally:
             finished.end_with_success()
 

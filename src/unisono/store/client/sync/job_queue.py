@@ -1,7 +1,7 @@
 # Generated from ../aio/job_queue.py by tools/generate_blocking.py.
 """A job queue with retries, deadlines and dead letters.
 
-`Queue` is the API. `reservations` gets jobs for it, and `attempts` runs them.
+`Queue` is the API. `reservations` gets jobs for it, and `attempts` and `prefetch` run them.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from unisono.store.client.decisions import encode_reason, to_ms
 from unisono.store.client.entries import Enqueued, Job, JobInfo
 from unisono.store.client.stopping import StopFlag, check_stop
 from unisono.store.client.sync.attempts import NextAttempt, Worker
+from unisono.store.client.sync.prefetch import BatchWorker
 from unisono.store.client.sync.primitives import IS_BLOCKING
 from unisono.store.client.sync.reservations import Consumer, Reservation
 from unisono.store.client.sync.session import Session
@@ -233,6 +234,7 @@ class Queue(Generic[V]):
         *,
         deadline: float | timedelta | None = None,
         stop: StopFlag | None = None,
+        prefetch: int = 1,
     ) -> None:
         """Process jobs one at a time, until the caller is stopped or interrupted.
 
@@ -246,14 +248,20 @@ class Queue(Generic[V]):
             stop: An event. Once it is set, this call finishes the current job and returns. Without
                 one, a SIGTERM that the application does not handle ends the process after the
                 current job, provided that this call is in the main thread.
+            prefetch: The most jobs that are reserved at a time, up to 256. Short jobs then share a
+                commit, but a crash may repeat that many, and a job may begin up to 0.1 seconds
+                after it was cancelled or a more urgent one was put.
 
         Raises:
             PermissionDenied: If the client's credentials have been revoked.
             UsageError: If an argument is invalid, or the connection is closed. A handler that
-                cannot be run in this API is refused before the first job.
+                cannot be run in this API is refused before the first job, as is `prefetch` below
+                format level 6.
         """
         (check_callback if IS_BLOCKING else check_async_callback)("handler", handler, 1)
-        Worker(self._consumer, handler, _to_deadline_ms(deadline), check_stop(stop)).run()
+        validate_number("prefetch", prefetch, 1, JOBS_PER_STEP_MAX)
+        common = self._consumer, handler, _to_deadline_ms(deadline), check_stop(stop)
+        (Worker(*common) if prefetch == 1 else BatchWorker(*common, prefetch)).run()
 
     def take(
         self,

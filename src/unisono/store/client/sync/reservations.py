@@ -115,12 +115,15 @@ class Consumer(Generic[V]):
         deadline_ms: int | None,
         end: float,
         stop: StopFlag | None,
-        finished: Reservation | None = None,
+        finished: Sequence[Reservation] = (),
+        *,
+        is_batch: bool = False,
     ) -> list[tuple[Job[V], Reservation]]:
         """Reserve up to `count` jobs, or with None, one that runs immediately.
 
         In an outage, return none before the time `end`, and raise Unavailable after it. Return
-        none if `stop` is set. If the request succeeds, it has also deleted the job of `finished`.
+        none if `stop` is set. If the request succeeds, it has also deleted the jobs of `finished`,
+        of which only the request for a batch may have several.
         """
         session, shared, taken = self.session, None, []
         tickets = [*islice(iter(session.next_number, None), count or 1)]
@@ -130,16 +133,20 @@ class Consumer(Generic[V]):
                 hold = session.hold(stop=stop)
                 shared = self._shared = SharedHold(session, self.name, hold, tickets)
             to = shared.destination
-            if finished is not None:
-                arguments = finished.job, tickets[0], deadline_ms
+            if is_batch:
+                batch = [each.job for each in finished], tickets, deadline_ms
+                rows = session.write(to, QueueCalls.prefetch, batch, stop=stop)
+            elif finished:
+                arguments = finished[0].job, tickets[0], deadline_ms
                 row = session.write(to, QueueCalls.discard_and_reserve, arguments, stop=stop)
-                finished.on_gone()
                 rows = [row] if row else []
             elif count is None:
                 row = session.write(to, QueueCalls.reserve, (tickets[0], deadline_ms), stop=stop)
                 rows = [row] if row else []
             else:
                 rows = session.write(to, QueueCalls.take, (tickets, deadline_ms), stop=stop)
+            for each in finished:
+                each.on_gone()
             self.has_backlog = len(rows) == len(tickets)
             if not self.has_backlog:
                 shared.leave(*tickets[len(rows) :])
@@ -330,12 +337,13 @@ class Reservation:
         self.end_with_success()
         return defer(_do_nothing)
 
-    def commit_acknowledgement(self) -> None:
+    def commit_acknowledgement(self, timeout: float | None = None) -> None:
         """Delete the job, and repeat that in the background if it is not confirmed."""
         session, to = self._consumer.session, self._consumer.destination
         try:
             if not self.is_gone:
-                session.write(to, QueueCalls.discard, (self.job,), is_fenced=False)
+                discard = QueueCalls.discard
+                session.write(to, discard, (self.job,), is_fenced=False, timeout=timeout)
                 self.on_gone()
         except UnisonoError as error:
             self._raise_unconfirmed(error)
@@ -357,7 +365,7 @@ class Reservation:
     def end_with_success(self) -> None:
         """Delete the job in the background, unless that is done or under way."""
         if not self._is_acknowledged:
-            self._consumer.session.acknowledge(self._consumer.name, self.job)
+            self._ending = self._consumer.session.acknowledge(self._consumer.name, self.job)
         if self.shared.is_taken_away(self.ticket):  # or every renewal would report it again
             self.end(RELEASE_UNTOUCHED, (self.ticket,))
         self._is_acknowledged = self._has_ended = True
@@ -403,10 +411,10 @@ class Reservation:
             self.end(*self.plan_failure(refusal, is_interrupted=False))
             raise
 
-    def settle(self) -> None:
-        """Wait for the command from `end`, as far as the cluster allows."""
+    def settle(self, timeout: float | None = None) -> None:
+        """Wait for the command that ends it in the background, as far as the cluster allows."""
         if self._ending is not None:
-            self._consumer.session.settle(self._ending)
+            self._consumer.session.settle(self._ending, timeout)
 
     def _raise_unconfirmed(self, error: UnisonoError) -> NoReturn:
         if not isinstance(error, UsageError):

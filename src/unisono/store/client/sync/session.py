@@ -299,7 +299,7 @@ class Session(Driver):
         )
         return done
 
-    def acknowledge(self, queue: str, job: int) -> None:
+    def acknowledge(self, queue: str, job: int) -> Completion:
         """Delete a job in the background, in as many sessions as that takes."""
         done = Acknowledgement(self.core.warnings, queue, job)
         to = WriteDestination(QueueCalls.kind, encode_name(queue), 0, (), CLEAN_UPS_PER_BATCH_MAX)
@@ -308,6 +308,7 @@ class Session(Driver):
         )
         request.is_clean_up = request.outlives_session = True
         self.step(self.core.defer, request)
+        return done
 
     def settle(self, done: Event, timeout: float | None = None) -> None:
         """Wait for a clean-up command, but not beyond the deadline or without a majority."""
