@@ -36,6 +36,7 @@ NAMES = {
     "StopAsyncIteration": "StopIteration",
     "AbstractAsyncContextManager": "AbstractContextManager",
     "AsyncExitStack": "ExitStack",
+    "LoopDialer": "Dialer",
     "aclose": "close",
     "aclosing": "closing",
     "asynccontextmanager": "contextmanager",

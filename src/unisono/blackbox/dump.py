@@ -319,7 +319,7 @@ def decode_header(data: bytes) -> RingHeader:
 
 def encode_record(number: int, monotonic_ns: int, record: BlackboxRecord) -> bytes:
     """Encode a multi-cell record that starts at cell `number`, truncating oversized text."""
-    function = _truncate(record.function, BLACKBOX_NAME_BYTES_MAX)
+    function = truncate(record.function, BLACKBOX_NAME_BYTES_MAX)
     body = (
         RECORD_LAYOUT.pack(
             _encode_int128(record.a),
@@ -330,7 +330,7 @@ def encode_record(number: int, monotonic_ns: int, record: BlackboxRecord) -> byt
             len(function),
         )
         + function
-        + _truncate(record.text, BLACKBOX_TEXT_BYTES_MAX)
+        + truncate(record.text, BLACKBOX_TEXT_BYTES_MAX)
     )
     cells = 1 + -(-len(body) // CHUNK_BYTES)
     crc = _record_crc(number, monotonic_ns, record.event, body)
@@ -355,7 +355,8 @@ def _encode_int128(value: int) -> bytes:
     return bounded.to_bytes(_WIDE_BYTES, "little", signed=True)
 
 
-def _truncate(text: str, bytes_max: int) -> bytes:
+def truncate(text: str, bytes_max: int) -> bytes:
+    """Encode as many whole characters as fit."""
     raw = text.encode(errors="replace")
     return raw if len(raw) <= bytes_max else raw[:bytes_max].decode(errors="ignore").encode()
 

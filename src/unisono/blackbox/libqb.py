@@ -16,7 +16,7 @@ from struct import error as StructError
 from typing import Final, TypeAlias
 
 from unisono._base.errors import WireError
-from unisono.blackbox.dump import PRIORITIES, DamageReport, Entry
+from unisono.blackbox.dump import PRIORITIES, DamageReport, Entry, truncate
 from unisono.blackbox.limits import (
     LIBQB_DUMP_BYTES_MAX,
     LIBQB_ENTRY_BYTES_MAX,
@@ -210,8 +210,7 @@ def _encode_entry(entry: Entry) -> bytes:
 
 
 def _truncate(text: str, bytes_max: int) -> bytes:
-    raw = text.replace("\0", "?").encode(errors="replace")
-    return raw if len(raw) <= bytes_max else raw[:bytes_max].decode(errors="ignore").encode()
+    return truncate(text.replace("\0", "?"), bytes_max)
 
 
 def _padded(length: int) -> int:

@@ -51,7 +51,6 @@ from unisono.engine.limits import PENDING_RELOADS_MAX
 
 RELOAD_TIMEOUT_SECONDS: Final = 10.0
 """Time after which a reload fails. A result that arrives later is discarded."""
-CONFIG_BYTES_MAX: Final = 16 * 1024 * 1024
 Load: TypeAlias = Callable[[ReadConfiguration], LoadedConfig]
 """A blocking function that loads and validates the configuration.
 

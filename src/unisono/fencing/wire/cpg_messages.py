@@ -9,6 +9,8 @@ Corresponds to cpg-virt.c, cpg.c and virt.h in fence-agents' agents/virt/server.
 from struct import Struct
 from typing import Final, NamedTuple, TypeAlias
 
+from unisono.fencing.wire.protocol import encode_name
+
 HEADER_LAYOUT: Final = Struct("<3I4x")
 """Message type, sequence number and the requester's node ID."""
 REQUEST_BODY_LAYOUT: Final = Struct("<128siII")
@@ -60,10 +62,10 @@ Message: TypeAlias = CpgRequest | VmAnnouncement
 def encode_message(message: Message) -> bytes:
     """Encode a message in the 4.x format; raise ValueError if a name does not fit."""
     if isinstance(message, VmAnnouncement):
-        names = _encode_name(message.name, 64), _encode_name(message.uuid, 64)
+        names = encode_name(message.name, 64), encode_name(message.uuid, 64)
         body = ANNOUNCEMENT_LAYOUT.pack(*names, message.owner, message.state)
         return HEADER_LAYOUT.pack(_ANNOUNCEMENT, 0, ALL_NODES) + body
-    machine = _encode_name(message.machine, 127)
+    machine = encode_name(message.machine, 127)
     body = REQUEST_BODY_LAYOUT.pack(machine, message.action, message.seqno, message.result)
     kind = _REPLY if message.is_reply else _REQUEST
     return HEADER_LAYOUT.pack(kind, message.sequence, message.requester) + body
@@ -87,13 +89,6 @@ def decode_message(data: bytes) -> Message:
         )
     machine, action, seqno, result = REQUEST_BODY_LAYOUT.unpack(body)
     return CpgRequest(sequence, _decode_name(machine), action, seqno, result, requester)
-
-
-def _encode_name(name: str, bytes_max: int) -> bytes:
-    data = name.encode("utf-8", "surrogateescape")
-    if len(data) > bytes_max or 0 in data:
-        raise ValueError(f"invalid name {name!r}: expected at most {bytes_max} bytes and no NUL")
-    return data
 
 
 def _decode_name(field: bytes) -> str:

@@ -107,7 +107,7 @@ def encode_request(request: Request, key: bytes) -> bytes:
         request.hash_type,
         len(request.address),
         request.flags,
-        _encode_name(request.domain),
+        encode_name(request.domain),
         request.address,
         request.port,
         request.random,
@@ -183,7 +183,7 @@ def encode_host(name: str, uuid: str, state: int) -> bytes:
         raise ValueError(
             "a VM list entry needs a name or a UUID: an empty entry terminates the list"
         )
-    return HOST_LAYOUT.pack(_encode_name(name), _encode_name(uuid), state)
+    return HOST_LAYOUT.pack(encode_name(name), encode_name(uuid), state)
 
 
 def decode_host(data: bytes) -> tuple[str, str, bool]:
@@ -202,7 +202,7 @@ def decode_host(data: bytes) -> tuple[str, str, bool]:
 def encode_serial_request(request: Request) -> bytes:
     """Encode an unsigned request for a serial port or VM channel."""
     return SERIAL_REQUEST_LAYOUT.pack(
-        SERIAL_MAGIC, request.action, request.flags, _encode_name(request.domain), request.seqno
+        SERIAL_MAGIC, request.action, request.flags, encode_name(request.domain), request.seqno
     )
 
 
@@ -224,13 +224,11 @@ def encode_serial_response(result: int) -> bytes:
     return SERIAL_MAGIC + bytes((result,))
 
 
-def _encode_name(name: str) -> bytes:
+def encode_name(name: str, bytes_max: int = NAME_BYTES_MAX) -> bytes:
     """Encode a VM name or UUID, without padding."""
     data = name.encode("utf-8", "surrogateescape")
-    if len(data) > NAME_BYTES_MAX or 0 in data:
-        raise ValueError(
-            f"invalid VM name {name!r}: expected at most {NAME_BYTES_MAX} bytes and no NUL"
-        )
+    if len(data) > bytes_max or 0 in data:
+        raise ValueError(f"invalid VM name {name!r}: expected at most {bytes_max} bytes and no NUL")
     return data
 
 

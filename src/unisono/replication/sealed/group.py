@@ -82,8 +82,6 @@ class SealedGroup:
         self._view_changes = 0
         """The number of views since authentication last completed."""
         self._tasks: list[asyncio.Task[None]] = []
-        self.refused = 0
-        """The number of messages that failed authentication."""
 
     def _create_protocol(self) -> SealedMembers:
         """Return the authentication state for a new connection to the ring daemon."""
@@ -211,7 +209,6 @@ class SealedGroup:
             try:
                 result = self._receive(bytes(payload), batch)
             except WireError:
-                self.refused += 1
                 continue
             if isinstance(result, bytes):
                 messages.append(result)
@@ -381,7 +378,6 @@ class _SealedChannel:
         try:
             data = group._members.open_datagram(datagram, sender)
         except WireError:
-            group.refused += 1
             return
         if sender in group._visible:
             self._receiver.on_datagram(data, sender)

@@ -1,7 +1,6 @@
 """A member's part in running the timers of keys and jobs."""
 
 from collections.abc import Callable
-from typing import Any
 
 from unisono._os.lease_host import lease_host
 from unisono.replication.driver import ReplicaDriver
@@ -93,7 +92,11 @@ class KeyExpiry:
 class _StoreTicker(Ticker):
     """Its ticks also convert the objects that have a clock of their own."""
 
-    def __init__(self, *arguments: Any, objects: ObjectClocks) -> None:
+    def __init__(
+        self,
+        *arguments: *tuple[ReplicaDriver, Catalog, bytes, Clock, Callable[[bytes], object], str],
+        objects: ObjectClocks,
+    ) -> None:
         super().__init__(*arguments)
         self._objects = objects
 

@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from functools import partial
 from itertools import islice
 from pathlib import Path
-from typing import Any, BinaryIO, Final, TypeAlias, cast
+from typing import BinaryIO, Final, TypeAlias
 
 from unisono._base.errors import UsageError
 from unisono.store.wire.calls import DumpPage
@@ -35,10 +35,10 @@ class NothingToExport(UsageError):
         )
 
 
-def _check_binary(file: Any) -> BinaryIO:
+def _check_binary(file: BinaryIO | io.TextIOBase) -> BinaryIO:
     if isinstance(file, io.TextIOBase):
         raise UsageError("expected a path or a binary file: open it with the mode 'rb' or 'wb'")
-    return cast("BinaryIO", file)
+    return file
 
 
 class ExportFile:

@@ -21,9 +21,9 @@ from unisono import Counter, PermissionDenied
 from unisono._os.linux.key_file import write_key_file
 from unisono.cli import keyring
 from unisono.cli.health import count_key_faults
-from unisono.store.client.aio.driver import LoopDialer
 from unisono.store.client.aio.session import Session
 from unisono.store.client.remote import channel, dial
+from unisono.store.client.remote.dial import LoopDialer
 from unisono.store.commands import credentials
 from unisono.store.server import keyring as member_keyring
 from unisono.store.server.admin import live

@@ -268,9 +268,6 @@ class _Slot(NamedTuple):
 class Seal(Protocol):
     """Protects and verifies packets under one set of crypto settings."""
 
-    overhead_bytes: int
-    """The size of the HMAC that is appended to each packet."""
-
     def plain_bytes_max(self, payload: int) -> int:
         """Return the size of the largest plaintext that fits in `payload` bytes once protected."""
 
@@ -302,7 +299,6 @@ class PlaintextSeal:
     """A `Seal` that leaves packets unprotected."""
 
     __slots__ = ()
-    overhead_bytes = 0
 
     def plain_bytes_max(self, payload: int) -> int:
         return payload

@@ -195,11 +195,6 @@ class Links:
         """Whether the links that are up have stopped carrying frames, and may be too narrow."""
         return {link.path.is_blocked for link in self._links.values() if link.is_up} == {True}
 
-    @property
-    def answered_at(self) -> Nanos:
-        """When a ping was last answered on any link."""
-        return max((link.answered_at for link in self._links.values()), default=Nanos(0))
-
     def _review(self, now: Nanos) -> None:
         """Judge the quality of the links, and move the traffic if necessary."""
         changed = update_quality(self._by_priority, now)

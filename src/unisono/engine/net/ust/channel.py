@@ -79,12 +79,11 @@ class Channel:
         """Return True if the peer is alive and has our sender key of this generation."""
         return not self.is_gone and self.peer.has_key(generation)
 
-    def send_record(self, record: Record, link: int | None = None) -> None:
-        """Send a record over `link`, or over the best links. Do nothing if there is no session."""
+    def send_record(self, record: Record) -> None:
+        """Send a record over the best links. Do nothing if there is no session."""
         packet = self.peer.seal_current([record])
         if packet is not None:
-            links = self.links.chosen() if link is None else (link,)
-            self._transmit(links, packet)
+            self._transmit(self.links.chosen(), packet)
 
     def send_control(self, topic: Topic, payload: bytes) -> None:
         """Send a control message. The session's replay window drops the duplicates."""

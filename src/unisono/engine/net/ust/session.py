@@ -25,8 +25,6 @@ from unisono.engine.net.ust.wire import (
 )
 
 PAIR_WINDOW: Final = 1_024
-SESSION_PACKETS_MAX: Final = 1 << 20
-"""The number of packets after which a session is due for renewal."""
 SALT_BYTES: Final = 4
 
 
@@ -71,11 +69,6 @@ class Session:
         """When the session expires; set once it has been replaced."""
         self.clock_ahead_ms: int | None = None
         """How far the peer's wall clock is ahead of ours, ignoring network delay."""
-
-    @property
-    def is_exhausted(self) -> bool:
-        """Whether the session has reached its packet limit."""
-        return self._counter >= SESSION_PACKETS_MAX
 
     def seal(self, records: Iterable[Record], salt: bytes) -> bytes:
         """Encrypt `records` into a PAIR packet. `salt` must be 4 fresh random bytes.

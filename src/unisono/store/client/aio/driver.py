@@ -46,12 +46,6 @@ _STOPPED: Final = "the event loop of the member in this process is not running"
 _FORKED: Final = "the event loop belongs to the parent process: start a new one after fork()"
 
 
-class LoopDialer(Dialer):
-    """Dials real sockets."""
-
-    _may_read_files = False
-
-
 class _ReadBuffer(threading.local):
     """One buffer for all connections of a thread, since each read is copied out at once."""
 
@@ -227,9 +221,7 @@ class Driver(BaseDriver):
                 if self._local_dial:
                     self._core.repair()
                 self._core.channel.refresh()
-                self._local_dial = (
-                    dialer.get() if isinstance(self._dial, LoopDialer) else self._dial
-                )
+                self._local_dial = dialer.get() if isinstance(self._dial, Dialer) else self._dial
                 self._has_real_sockets = self._local_dial is None
             elif self._local_dial or loop in self._pollers:
                 if not any(each.loop.is_running() for each in self._pollers.values()):
@@ -404,6 +396,7 @@ class Driver(BaseDriver):
     def _connect(self, channel: Channel) -> PolledTransport:
         opened: list[Any] = []
         if self._local_dial is None:
+            assert isinstance(self._dial, Dialer)
             steps = self._dial.connect(*channel.target, opened, renews=channel.renews)
             transport = PolledTransport(channel, steps, opened)
         else:

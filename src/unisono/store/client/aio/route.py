@@ -1,14 +1,14 @@
-"""What a `Cluster` is connected to. `sync.route` is the counterpart for threads."""
+"""What a `Cluster` is connected to."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from typing import TYPE_CHECKING, TypeVar
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
-from unisono.store.client.aio.driver import LoopDialer
 from unisono.store.client.aio.session import Session
+from unisono.store.client.remote.dial import LoopDialer
 
 if TYPE_CHECKING:
     from unisono.engine.client.aio.node import Node
@@ -85,10 +85,14 @@ class Route:
         if self.node is not None:
             self.node.close()
 
+    # -- only with an event loop -------------------------------------------------------------------
+
     async def prepare_metrics(self) -> None:
         """Do what must precede the import of the metrics."""
 
-    async def call_member(self, work: Callable[[Member], Awaitable[T]]) -> T:
+    # -- the member in this process ----------------------------------------------------------------
+
+    async def call_member(self, work: Callable[[Member], Coroutine[object, None, T]]) -> T:
         """Await `work` on the event loop of the member in this process."""
         raise UsageError(self.destination.explain_missing_member())
 

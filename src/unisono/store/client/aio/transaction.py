@@ -212,7 +212,7 @@ class Transaction:
         check_key_count(len(required) + len(puts) + len(deletes), len(expiries))
         return changes
 
-    def _include(self, handle: Dict[Any, Any] | Queue[Any], kind: type) -> bytes:
+    def _include(self, handle: Dict[K, V] | Queue[V], kind: type) -> bytes:
         if not isinstance(handle, kind):
             raise UsageError(
                 f"expected a {kind.__name__} of this connection, got {show_value(handle)}"

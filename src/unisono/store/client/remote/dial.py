@@ -353,6 +353,12 @@ def _find_owner(stream: socket.socket, path: Path) -> int:
     return int(_UCRED.unpack(stream.getsockopt(socket.SOL_SOCKET, option, _UCRED.size))[1])
 
 
+class LoopDialer(Dialer):
+    """Dials for an event loop, which must not wait for a file."""
+
+    _may_read_files = False
+
+
 def _create_socket(family: int, opened: list[socket.socket]) -> socket.socket:
     """Create a non-blocking socket, and add it to `opened`."""
     opened.append(native.original("socket", "socket")(family))  # gevent's belongs to one thread

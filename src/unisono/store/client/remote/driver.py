@@ -23,7 +23,7 @@ from unisono._os.portable import SEND_FLAGS, check_origin
 from unisono.store.client.fences import is_duration
 from unisono.store.client.remote.channel import Channel, Roster, Transport
 from unisono.store.client.remote.core import ClientCore
-from unisono.store.client.remote.dial import Dialer, Steps, Wait
+from unisono.store.client.remote.dial import Dial, Dialer, Steps, Wait
 from unisono.store.client.remote.writer import LEASE_SHARE
 from unisono.store.limits import REMOTE_LEASE_SECONDS_MAX
 
@@ -44,7 +44,7 @@ class BaseDriver(ABC):
     def __init__(
         self,
         addresses: Sequence[str],
-        dial: Any,
+        dial: Dial | Dialer,
         *,
         timeout: float | None = 10,
         lease: float | None = None,

@@ -14,6 +14,7 @@ import socket
 import sys
 import threading
 import weakref
+from abc import abstractmethod
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -26,7 +27,7 @@ from unisono._base.limits import KIB
 from unisono._os import forks, native
 from unisono.store.client.fences import timeout
 from unisono.store.client.remote.channel import TICK_SECONDS, Channel
-from unisono.store.client.remote.dial import Wait
+from unisono.store.client.remote.dial import Dialer, Wait
 from unisono.store.client.remote.driver import READ_BYTES, BaseDriver, PolledTransport, T, Ts
 from unisono.store.client.remote.requests import (
     ClientQuery,
@@ -96,7 +97,7 @@ class _Poller:
 class _SelectPoll:
     """As much of `select.poll` as a `_Poller` needs, for the platforms that lack it."""
 
-    def __init__(self, wait: Callable[..., Any]) -> None:
+    def __init__(self, wait: Callable[[list[int], list[int], list[int], float], object]) -> None:
         self._wait = wait
         self._events: dict[int, int] = {}
         self.register = self._events.__setitem__
@@ -108,6 +109,12 @@ class _SelectPoll:
 
 class Driver(BaseDriver):
     """A thread-safe driver that needs no thread of its own for plain reads and writes."""
+
+    _dial: Dialer
+
+    @abstractmethod
+    def close(self) -> None:
+        """End the session."""
 
     before_call: Callable[[], None] | None = None
     """May raise to refuse a call that could never be answered."""
@@ -412,7 +419,7 @@ def _close_all(sockets: dict[int, list[socket.socket]]) -> None:
 
 _find_cooperative: Final = partial(getattr, select)
 _find_blocking: Final = partial(native.original, "select")
-_drivers: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
+_drivers: Final[weakref.WeakSet[Driver]] = weakref.WeakSet()
 
 
 @atexit.register

@@ -1,8 +1,9 @@
-"""What a blocking `Cluster` is connected to. `aio.route` is the counterpart for asyncio."""
+# Generated from ../aio/route.py by tools/generate_blocking.py.
+"""What a `Cluster` is connected to."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Coroutine
 from contextlib import AbstractContextManager, ExitStack
 from typing import TYPE_CHECKING, TypeVar
 
@@ -12,6 +13,7 @@ from unisono.store.client.sync.session import Session
 
 if TYPE_CHECKING:
     from unisono.engine.client.sync.node import Node
+    from unisono.store.client.remote.dial import Dial
     from unisono.store.client.url import Destination
     from unisono.store.server.clients import ServeOptions
     from unisono.store.server.member import Member
@@ -26,14 +28,14 @@ class Route:
         self.destination = destination
         self.node = node
         self.member: Member | None = None
-        """The member in this process, while there is one. It belongs to a background loop."""
+        """The member in this process, while there is one."""
         self.session = self._create_session()
 
     def _create_session(self) -> Session:
         to = self.destination
         return Session(to.addresses, self._create_dial(), **to.session_options)
 
-    def _create_dial(self) -> Dialer:
+    def _create_dial(self) -> Dial | Dialer:
         to = self.destination
         assert to.url is not None
         dialer = Dialer(to.credentials, to.url.member_uid)
@@ -77,11 +79,16 @@ class Route:
     def close(self) -> None:
         """Close the session and then the connection to the ring."""
         with ExitStack() as stack:
-            if self.node is not None:
-                stack.callback(self.node.close)
+            stack.callback(self._disconnect)
             self.session.close()
 
-    def call_member(self, work: Callable[[Member], Awaitable[T]]) -> T:
+    def _disconnect(self) -> None:
+        if self.node is not None:
+            self.node.close()
+
+    # -- the member in this process ----------------------------------------------------------------
+
+    def call_member(self, work: Callable[[Member], Coroutine[object, None, T]]) -> T:
         """Await `work` on the event loop of the member in this process."""
         raise UsageError(self.destination.explain_missing_member())
 

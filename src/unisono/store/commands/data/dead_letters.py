@@ -4,7 +4,7 @@ import argparse
 import asyncio
 from collections.abc import Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from unisono._os.command import CommandParser, make_output_private
 from unisono.store.client.aio.job_queue import Queue
@@ -72,7 +72,7 @@ async def _run(options: argparse.Namespace, call: Call) -> int:
     return 0
 
 
-def _print_job(job: Job[Any], *, as_json: bool) -> None:
+def _print_job(job: Job[object], *, as_json: bool) -> None:
     fields = {"id": job.id, "attempts": job.attempt, "error": job.error, "value": job.value}
     if as_json:
         common.print_record(**fields)
