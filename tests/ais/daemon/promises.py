@@ -110,12 +110,13 @@ PROMISES: Final = (
         "checkpoint, of a cluster-wide limit and of a daemon's time. A user that exceeds its "
         "share of time is not read while others are waiting, and the log names it. Every field of "
         "a request has a maximum length, which is checked before it is decoded. An internal error "
-        "while serving a connection closes only that connection. Expiry is not yet shared in this "
-        "way: a whole quota of sections that expire together delays every daemon by about 2 s.",
+        "while serving a connection closes only that connection. Sections that expire together "
+        "are removed in steps, between which leases are renewed.",
         (26, 27, 28, 29, 43, 44, 45, 50),
         (
             "ais/services: test_flooding_guests...",
             "ais/services: test_users_together_cannot_exhaust_a_cluster_wide_limit",
+            "ais/services: test_one_operation_expires_a_bounded_number_of_sections",
             "ais/daemon: test_every_stage_is_charged_to_the_user",
             "ais/daemon: test_user_in_debt_is_not_read_and_not_timed_out",
             "ais/wire: test_every_field_of_a_request_has_its_real_bound",
