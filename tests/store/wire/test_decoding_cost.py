@@ -10,6 +10,7 @@ from msgspec import Raw
 
 from unisono import UsageError
 from unisono._base.errors import WireError
+from unisono.store.wire import plain_values
 from unisono.store.wire.payloads import capture
 from unisono.store.wire.plain_values import check_client_batch, encode, encode_plain, encode_value
 from unisono.store.wire.values import decode_value
@@ -89,3 +90,15 @@ def test_a_repeated_key_cannot_hide_nesting_that_depends_on_the_stack() -> None:
 def test_a_map_inside_a_key_is_checked_before_the_key_is_decoded() -> None:
     with pytest.raises(WireError, match="hash collisions"):
         vet_argument(b"\x81\x91" + encode_plain(dict.fromkeys(MULTIPLES)) + b"\xc0")
+
+
+def test_only_large_containers_make_a_short_batch_worth_a_scan(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    scanned: list[bytes] = []
+    monkeypatch.setattr(plain_values, "check_cost", lambda data, *_: scanned.append(data))
+    check_client_batch(encode([["put", 3, ["key", bytes(5_000), {"a": [1]}]]]))
+    assert not scanned
+    for batch in [["put", 1, [[0] * 300]]], [["put", 1, [0] * 70_000]], {"put": bytes(300)}:
+        check_client_batch(encode(batch))
+        assert scanned.pop() == encode(batch)

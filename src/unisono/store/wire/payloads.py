@@ -107,16 +107,15 @@ def join_runs(calls: Iterable[tuple[str, tuple[object, ...]]]) -> list[Run]:
 
 def decode_runs(data: bytes) -> list[Run]:
     """Decode the commands of a batch. A malformed batch has none, in every replica alike."""
-    calls, is_flat = 0, True
+    calls = 0
     try:
         runs: list[Run] = _decode_runs(data)
         for _, width, arguments in runs:
             if not 0 <= width <= len(arguments) or len(arguments) % (width or 1):
                 return []
             calls += len(arguments) // (width or 1)
-            is_flat = is_flat and are_atom_types(map(type, arguments))
-        if not is_flat:
-            check_nesting(runs)
+            if not are_atom_types(map(type, arguments)):
+                check_nesting(arguments, 3)  # in the list of runs, their run and their own list
     except (WireError, *DECODING_ERRORS):
         return []
     return runs if calls <= COMMANDS_PER_BATCH_MAX else []

@@ -65,6 +65,7 @@ _NATIVE_INTS: Final = range(-(2**63), 2**64)
 _CONTAINERS: Final = frozenset({list, tuple, dict})
 _STRINGS: Final = frozenset({str, bytes})
 _FIXED_WIDTH: Final = ATOMS - _STRINGS
+_NARROW: Final = _FIXED_WIDTH - {int}
 _SUPPORTED: Final = (
     "None, bool, int, float, str, bytes, datetime, date, time, timedelta, UUID, Decimal, and "
     "lists, tuples and dicts of these; others need a declared type, as in Dict[str, Session]"
@@ -190,8 +191,10 @@ def encode_plain(
         UsageError: If `value` is not plain, or would fail `check_cost`.
         ClusterError: If it certainly takes more than `room` bytes.
     """
+    if ((kind := type(value)) is bytes and len(value) <= room) or kind in _NARROW:
+        return encode_native(value)
     needs: set[str] = set()
-    if (kind := type(value)) in _CONTAINERS:
+    if kind in _CONTAINERS:
         measure_container(value, depth, room, needs)
     elif measure_scalar(value) > room:
         raise describe_excess()
@@ -325,13 +328,13 @@ def _escape(packed: Any) -> Any:
 def decode(data: bytes | memoryview) -> Any:
     """Decode a plain value. Raises WireError if `data` is anything else."""
     value = decode_unchecked(data)
-    check_nesting(value)
+    check_nesting([value])
     return value
 
 
-def check_nesting(value: Any) -> None:
-    """Raise WireError if a result of `decode_unchecked` is nested too deeply for `decode`."""
-    for depth, (_, kinds) in enumerate(walk_levels([value])):
+def check_nesting(values: Sequence[Any], enclosing: int = 0) -> None:
+    """Raise WireError if decoded values, in `enclosing` containers, are too deep for `decode`."""
+    for depth, (_, kinds) in enumerate(walk_levels(values), enclosing):
         if depth == DECODED_DEPTH_MAX and not kinds <= _SCALARS:
             raise WireError(f"containers are nested more than {DECODED_DEPTH_MAX} deep")
 
@@ -453,13 +456,28 @@ _TOO_COSTLY: Final = (
     "nested too deeply for their size: split the command"
 )
 _split_array: Final = msgpack.Decoder(list[Raw]).decode
+_split_runs: Final = msgpack.Decoder(list[tuple[str, int, list[Raw]]]).decode
 _decode_flat: Final = msgpack.Decoder(list[int | float | str | bool | None]).decode
 
 
 def check_client_batch(runs: bytes) -> None:
     """Raise WireError if a batch fails `check_cost`, or would take the members long to decode."""
-    if len(runs) > SMALL_BYTES:
+    if len(runs) > SMALL_BYTES and not _is_plain_batch(runs):
         check_cost(runs, SMALL_BYTES, CLIENT_ITEMS_PER_BATCH_MAX, CLIENT_SCANNED_BYTES_MAX)
+
+
+def _is_plain_batch(runs: bytes) -> bool:
+    """Return True if a batch is too short to exceed a limit, and has no large container to scan."""
+    if 2 * len(runs) > CLIENT_ITEMS_PER_BATCH_MAX:
+        return False
+    try:
+        for _, _, arguments in _split_runs(runs):
+            for each in arguments:
+                if len(each) > SMALL_BYTES and memoryview(each)[0] in _MAY_CONTAIN_ITEMS:
+                    return False
+    except DECODING_ERRORS:
+        return False
+    return True
 
 
 def check_cost(
