@@ -2,6 +2,7 @@
 
 import asyncio
 import sys
+import threading
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -9,8 +10,12 @@ from types import FrameType
 from typing import Any
 from unittest.mock import Mock
 
+import pytest
+
+from tests.rigs.processes.programs import wait_until
 from tests.store.client.test_calls import Site, simulated
 from unisono import Queue, blocking
+from unisono.store.client.sync.driver import Driver
 from unisono.store.server.gateway.server import open_pipe
 from unisono.store.wire import messages
 
@@ -102,10 +107,41 @@ def test_blocking_call_sends_and_receives_once(tmp_path: Path) -> None:
             assert len(names) <= 2 + 35
 
 
-def test_blocking_call_leaves_renewals_to_the_thread(tmp_path: Path) -> None:
+def test_blocking_call_leaves_renewals_to_the_thread(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The thread is kept in its wait. If it woke up during a call, it would read that reply too."""
+    is_waiting, may_wake, plan = threading.Event(), threading.Event(), Driver._step_keeper
+
+    def plan_long_wait(driver: Driver, token: object) -> Callable[[], object] | None:
+        poll = plan(driver, token)
+        return poll and (lambda: (is_waiting.set(), may_wake.wait(), poll()))
+
     with blocking.embedded("costs", data_dir=tmp_path) as cluster, cluster.lock("report") as lock:
         lock.check()  # opens the connection for renewals
         get = partial(cluster.open("items", blocking.Dict).get, "a")
-        reads = [trace_calls(get).count("socket.recv_into") for _ in range(200)]
-        # A caller that the scheduler has held up finds that the thread has read its reply.
-        assert min(filter(None, reads)) == 1
+        monkeypatch.setattr(Driver, "_step_keeper", plan_long_wait)
+        try:
+            assert is_waiting.wait(60)
+            assert min(trace_calls(get).count("socket.recv_into") for _ in range(200)) == 1
+        finally:
+            may_wake.set()
+
+
+def test_thread_answers_a_caller_that_is_held_up(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The caller is stopped between its request and its wait, until the thread has been there."""
+    plan = Driver._plan_wait
+
+    def plan_late_wait(driver: Driver, request: Any) -> tuple[Callable[[float], object], float]:
+        wait, limit = plan(driver, request)
+        return lambda _: (wait_until(lambda: request.is_done), wait(limit)), limit
+
+    with blocking.embedded("costs", data_dir=tmp_path) as cluster, cluster.lock("report"):
+        (items := cluster.open("items", blocking.Dict)).set("a", "b")
+        found: list[str] = []
+        with monkeypatch.context() as patch:
+            patch.setattr(Driver, "_plan_wait", plan_late_wait)
+            names = trace_calls(lambda: found.append(items.get("a")))
+        assert found == ["b"] and "socket.recv_into" not in names[names.index("plan_late_wait") :]
