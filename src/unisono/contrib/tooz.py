@@ -43,6 +43,8 @@ class _Running(NamedTuple):
     groups: Groups
     executor: ThreadPoolExecutor
     """A single thread, which executes the group operations in the order of their calls."""
+    mutex: threading.Lock
+    """Guards `groups`, since a heartbeat needs no order and saves the way through that thread."""
 
 
 class UnisonoDriver(coordination.CoordinationDriver):
@@ -114,7 +116,7 @@ class UnisonoDriver(coordination.CoordinationDriver):
     def _run(self, client: blocking.Cluster) -> _Running:
         settings, member = self._settings, to_bytes(self._member_id)
         groups = Groups(client, settings.name, member, settings.membership_seconds)
-        return _Running(client, groups, ThreadPoolExecutor(1, "unisono-tooz"))
+        return _Running(client, groups, ThreadPoolExecutor(1, "unisono-tooz"), threading.Lock())
 
     def stop(self) -> None:
         """Leave all groups, release all locks and disconnect. This also works without quorum."""
@@ -134,7 +136,7 @@ class UnisonoDriver(coordination.CoordinationDriver):
     def heartbeat(self) -> float:
         """Renew or restore all memberships, and return the seconds until the next call."""
         if not self._is_stopping:  # tooz's heart cannot be stopped while it retries a failed call
-            self._submit(Groups.heartbeat).get()
+            self._prepare(Groups.heartbeat)()
         return self._settings.membership_seconds / 2
 
     # -- groups ------------------------------------------------------------------------------------
@@ -311,19 +313,30 @@ class UnisonoDriver(coordination.CoordinationDriver):
         return self._running
 
     def _submit(self, work: Callable[..., T], *arguments: object) -> CoordAsyncResult[T]:
-        """Queue `work(groups, *arguments)`. Its time limit includes the time in the queue."""
+        """Queue `work(groups, *arguments)`."""
+        run = self._prepare(work, *arguments)
+        return coordination.CoordinatorResult(self._open.executor.submit(run))
+
+    def _prepare(self, work: Callable[..., T], *arguments: object) -> Callable[[], T]:
+        """Return a function that calls `work(groups, *arguments)`. Its time limit starts now."""
         running = self._open
         deadline = time.monotonic() + self._settings.request_seconds
 
         def run() -> T:
-            with (
-                _translated(),
-                running.client.unfenced(),
-                blocking.timeout(deadline - time.monotonic()),
-            ):
-                return work(running.groups, *arguments)
+            seconds = min(max(deadline - time.monotonic(), 0), threading.TIMEOUT_MAX)
+            if not running.mutex.acquire(timeout=seconds):
+                raise coordination.OperationTimedOut("another call has not finished in time")
+            try:
+                with (
+                    _translated(),
+                    running.client.unfenced(),
+                    blocking.timeout(deadline - time.monotonic()),
+                ):
+                    return work(running.groups, *arguments)
+            finally:
+                running.mutex.release()
 
-        return coordination.CoordinatorResult(running.executor.submit(run))
+        return run
 
 
 def _run_hooks(hooks: dict[bytes, Any], event: Any) -> list[Any]:
