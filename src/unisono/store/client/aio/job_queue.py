@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from datetime import timedelta
 from math import inf
-from typing import Any, Final, Generic, overload
+from typing import Any, Final, Generic, TypeVarTuple, overload
 
 from unisono._base.durations import to_seconds
 from unisono._base.errors import ClusterError, UsageError
@@ -40,6 +40,8 @@ from unisono.store.wire.calls import (
 )
 from unisono.store.wire.keys import Key, encode_key, validate_key, validate_number
 from unisono.store.wire.values import Codec, V
+
+Ts = TypeVarTuple("Ts")
 
 _KEYED_PUTS: Final = {
     (False, False): QueueCalls.put_with_key,
@@ -472,7 +474,7 @@ class Queue(Generic[V]):
         return self._list(QueueCalls.failed)
 
     async def _list(
-        self, query: QueryType[Any, JobPage], *options: object
+        self, query: QueryType[tuple[int, *Ts], JobPage], *options: *Ts
     ) -> AsyncIterator[JobInfo[V]]:
         start: int | None = 0
         while start is not None:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from datetime import timedelta
 from math import inf
-from typing import Any, Final, Generic, overload
+from typing import Any, Final, Generic, TypeVarTuple, overload
 
 from unisono._base.durations import to_seconds
 from unisono._base.errors import ClusterError, UsageError
@@ -41,6 +41,8 @@ from unisono.store.wire.calls import (
 )
 from unisono.store.wire.keys import Key, encode_key, validate_key, validate_number
 from unisono.store.wire.values import Codec, V
+
+Ts = TypeVarTuple("Ts")
 
 _KEYED_PUTS: Final = {
     (False, False): QueueCalls.put_with_key,
@@ -465,7 +467,9 @@ class Queue(Generic[V]):
         """Iterate over the jobs that have no attempt left, oldest first, a page at a time."""
         return self._list(QueueCalls.failed)
 
-    def _list(self, query: QueryType[Any, JobPage], *options: object) -> Iterator[JobInfo[V]]:
+    def _list(
+        self, query: QueryType[tuple[int, *Ts], JobPage], *options: *Ts
+    ) -> Iterator[JobInfo[V]]:
         start: int | None = 0
         while start is not None:
             records, start = self._session.read(query, self._name, (start, *options))
