@@ -78,6 +78,29 @@ def test_generator_may_wait_for_its_earlier_tasks(app: Celery, jobs: Any) -> Non
     assert jobs.count() == 31
 
 
+@pytest.mark.parametrize("is_polling", [False, True])
+def test_refusal_ends_a_generators_wait_for_a_result(
+    app: Celery, jobs: Any, is_polling: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    jobs.set_limits(jobs_max=1)
+    is_built, send, errors = threading.Event(), Outbox._send, list[type]()
+    monkeypatch.setattr(Outbox, "_send", lambda *x: is_built.wait(60) and send(*x))
+
+    def build() -> Iterator[Any]:
+        yield from (app.signature("add", [n], task_id=f"task-{n}") for n in range(10))
+        is_built.set()
+        result = app.AsyncResult("task-1")
+        try:
+            wait_until(result.ready, 20) if is_polling else result.get(timeout=20, interval=0.01)
+        except BaseException as error:
+            errors.append(type(error))
+            raise
+
+    with pytest.raises(OperationalError, match="maximum 1"):
+        group(build())()
+    assert errors == [OperationalError]
+
+
 def test_refusal_reaches_the_caller(app: Celery, jobs: Any) -> None:
     jobs.set_limits(jobs_max=10)
     for size in 11, 300:

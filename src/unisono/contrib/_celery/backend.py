@@ -20,6 +20,7 @@ from celery.utils.functional import _regen
 from kombu.utils.encoding import bytes_to_str, str_to_bytes
 
 from unisono import blocking
+from unisono.contrib._celery.groups import check_deferred
 from unisono.contrib._celery.store import CeleryStore, persist_in_worker
 from unisono.contrib._chunks import CHUNK_BYTES, LargeValues, ValueTooLarge
 
@@ -75,6 +76,7 @@ class Backend(KeyValueStoreBackend):
 
     def mget(self, keys: Iterable[str | bytes]) -> list[Any]:
         """Return the values of `keys` in their order, with None for each that is missing."""
+        check_deferred()
         names = [*map(bytes_to_str, keys)]
         return [*map(persist_in_worker(partial(self._results.get_many, names)).get, names)]
 
@@ -186,6 +188,7 @@ class Backend(KeyValueStoreBackend):
         """Yield the current and later values of keys, until the caller has removed them all."""
         results, watch, due = self._results, None, time.monotonic() + interval
         while pending:
+            check_deferred()
             try:
                 events: list[blocking.KeyEvent[str, Any]] = []
                 seconds = max(min(due, end) - time.monotonic(), 0)

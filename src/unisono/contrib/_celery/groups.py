@@ -78,6 +78,10 @@ class Outbox:
 
     def _wait_for(self, is_met: Callable[[], bool]) -> None:
         self._changed.wait_for(lambda: self._error or is_met())
+        self.check()
+
+    def check(self) -> None:
+        """Raise what `flush` would, if a send has failed already."""
         if isinstance(self._error, _OUTAGES):
             raise OperationalError(str(self._error)) from self._error
         if self._error is not None:
@@ -128,6 +132,12 @@ def try_deferring(cluster: blocking.Cluster, message: Message, *, is_in_group: b
         return outbox.add(cluster, message)
     outbox.flush()
     return False
+
+
+def check_deferred() -> None:
+    """Raise the enclosing group's error, or its generator could await a task that was not sent."""
+    if (outbox := _outbox.get()) is not None:
+        outbox.check()
 
 
 def _with_outbox(apply_async: Callable[..., Any]) -> Callable[..., Any]:
