@@ -24,6 +24,7 @@ from ._base.errors import Unavailable as Unavailable
 from ._base.errors import UnisonoError as UnisonoError
 from ._base.errors import UsageError as UsageError
 from ._base.errors import WaitStopped as WaitStopped
+from ._base.errors import WaitTimedOut as WaitTimedOut
 from ._base.version import __version__ as __version__
 from .engine.client.aio.group import Group as Group
 from .engine.values import Batch as Batch

@@ -31,6 +31,7 @@ from unisono._base.errors import (
     UnisonoError,
     UsageError,
     WaitStopped,
+    WaitTimedOut,
 )
 from unisono.engine.values import Batch, Gap, GroupMember, Message, Reason, Ring, View
 from unisono.store.client.decisions import GiveUp, Retry
@@ -115,6 +116,7 @@ __all__ = [
     "UsageError",
     "View",
     "WaitStopped",
+    "WaitTimedOut",
     "connect",
     "embedded",
     "timeout",

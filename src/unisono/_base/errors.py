@@ -184,10 +184,24 @@ class Unavailable(UnisonoError, TimeoutError):
     """
 
 
-class LockBusy(Unavailable):
-    """A lock was not acquired in time because others hold it. The cluster has answered.
+class WaitTimedOut(Unavailable):
+    """What a call has waited for has not happened in time, although the cluster is answering.
 
-    Unlike an outage, this uses up an attempt of the job whose handler raises it.
+    Barriers and the `lost` of locks and leases raise it when a `timeout` block expires. Unlike an
+    outage, it uses up an attempt of the job whose handler raises it.
+
+    Example:
+        >>> try:
+        ...     with unisono.timeout(0.5):
+        ...         await cluster.barrier("loaded", parties=2).wait()
+        ... except unisono.WaitTimedOut:
+        ...     print("nobody came")
+        nobody came
+    """
+
+
+class LockBusy(WaitTimedOut):
+    """A lock was not acquired in time because others hold it. The cluster has answered.
 
     Example:
         >>> try:
@@ -199,7 +213,7 @@ class LockBusy(Unavailable):
     """
 
 
-class QueueEmpty(Unavailable):
+class QueueEmpty(WaitTimedOut):
     """`Queue.reserve` has found no ready job in time. The cluster has answered.
 
     Example:

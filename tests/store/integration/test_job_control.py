@@ -23,10 +23,12 @@ from unisono import (
     Unavailable,
     UsageError,
     WaitStopped,
+    WaitTimedOut,
     timeout,
 )
 from unisono._base.levels import Levels
 from unisono.store import limits
+from unisono.store.client.keeper import Keeper
 from unisono.store.client.remote.channel import Channel
 from unisono.store.client.remote.core import ClientCore
 from unisono.store.state.catalog import Catalog
@@ -101,6 +103,25 @@ async def test_busy_lock_uses_an_attempt(lab: QueueCluster, jobs: Queue[Any]) ->
     await run_for(5, jobs.consume(handle))
     job = await find(jobs, job_id)
     assert (job.state, job.attempt, str(job.error)[:9]) == ("dead", 2, "LockBusy:")
+
+
+@pytest.mark.parametrize("wait", ["barrier", "lock", "lease"])
+def test_timeout_block_ends_a_wait_unlike_an_outage(wait: str) -> None:
+    async def scenario(lab: QueueCluster, _jobs: Queue[Any]) -> None:
+        async def try_waiting() -> type[Exception]:
+            with pytest.raises(Unavailable) as caught, timeout(0.5):
+                await waits[wait]()
+            return caught.type
+
+        held, lease = await lab.cluster.lock("report").acquire(), await lab.cluster.grant_lease(60)
+        assert held is not None
+        waits: dict[str, Any] = {"lock": held.lost, "lease": lease.lost}
+        waits["barrier"] = lab.cluster.barrier("loaded", parties=2).wait
+        assert await try_waiting() == WaitTimedOut
+        asyncio.get_running_loop().call_later(0.1, lab.members[1].kill)
+        assert await try_waiting() == Unavailable
+
+    QueueCluster().run(scenario)
 
 
 @simulated
@@ -289,6 +310,36 @@ async def test_job_shows_its_holder_and_times(lab: QueueCluster, jobs: Queue[Any
     assert round(job.remaining, -1) == 480
     assert job.holder == (f"process-{worker.pid}", job.holder.host, worker.pid)
     assert [x.holder async for x in jobs.reserved()] == [job.holder]
+
+
+@pytest.mark.parametrize("ending", ["error", "deadline", "exit", "silence", "close", "take back"])
+def test_job_shows_when_it_last_failed(ending: str) -> None:
+    async def scenario(lab: QueueCluster, jobs: Queue[Any]) -> None:
+        async def hold(queue: Queue[Any]) -> None:
+            (job,) = await queue.take(deadline=30 if ending == "deadline" else None)
+            await asyncio.sleep(30)
+            if ending == "error":
+                await queue.fail(job, OSError())
+            await asyncio.sleep(0 if ending == "close" else 1000)
+
+        job_id, worker = await jobs.put(0, attempts=1), lab.spawn(1, hold)
+        await asyncio.sleep(30)
+        if ending == "take back":
+            await jobs.take_back(job_id)
+        elif ending == "exit":
+            worker.kill()
+        elif ending == "silence":
+            with patch.object(Keeper, "_renew"):
+                await asyncio.sleep(20)
+        await asyncio.sleep(30)
+        (job,) = [each async for each in jobs.failed()]
+        assert job.started_at and job.failed_at
+        assert 29 <= (job.failed_at - job.started_at).total_seconds() <= 41
+        await jobs.retry(job_id)
+        async with jobs.reserve():
+            assert (await find(jobs, job_id)).failed_at == job.failed_at
+
+    QueueCluster().run(scenario)
 
 
 @pytest.mark.parametrize("action", ["take_back", "cancel"])

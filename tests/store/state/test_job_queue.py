@@ -416,15 +416,16 @@ def test_times_of_a_job_outlast_its_attempts_and_a_transfer() -> None:
     replica.run(1, "put", (b"job", 0, 1, 0), (b"waiting", 0, 1, 0), (b"late", 9_000, 1, 0))
     replica.time = 200
     replica.run(1, "reserve", (0, None))
+    replica.time = 250
     replica.run(1, "fail", (0, b"oops", False))
     replica.time = 300
     replica.run(1, "retry", (2,))
     jobs = filter(None, map(replica.copy().get, range(1, 5)))
-    assert [(x.created_at, x.due_at, x.started_at, x.error) for x in jobs] == [
-        (0, 57, 0, ""),
-        (100, 300, 200, "oops"),
-        (100, 100, 0, ""),
-        (100, 109, 0, ""),
+    assert [(x.created_at, x.due_at, x.started_at, x.failed_at, x.error) for x in jobs] == [
+        (0, 57, 0, 0, ""),
+        (100, 300, 200, 250, "oops"),
+        (100, 100, 0, 0, ""),
+        (100, 109, 0, 0, ""),
     ]
 
 

@@ -7,12 +7,11 @@ from math import ceil
 from unisono._base.durations import to_seconds
 from unisono._base.errors import (
     CommitUnknown,
-    LockBusy,
-    QueueEmpty,
     QuotaExceeded,
     Unavailable,
     UnisonoError,
     UsageError,
+    WaitTimedOut,
 )
 from unisono._base.text import show_value
 from unisono.store.limits import JOB_ERROR_BYTES_MAX, TTL_SECONDS_MAX
@@ -81,7 +80,7 @@ def is_fault_of_store(error: BaseException) -> bool:
     for each in error, error.__cause__:
         if isinstance(each, QuotaExceeded | Unavailable | CommitUnknown):
             # A job whose lock is never free would otherwise run forever.
-            return not isinstance(each, LockBusy | QueueEmpty)
+            return not isinstance(each, WaitTimedOut)
     return False
 
 

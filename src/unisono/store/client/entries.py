@@ -215,6 +215,8 @@ class JobInfo(Job[V]):
         created_at: When it was put.
         due_at: When its first attempt was due, or when it was last retried as a dead letter.
         started_at: When its current or last attempt began, if there has been one.
+        failed_at: When the attempt ended that has left `error`, also by a deadline or the end of a
+            lease. For a dead letter, that is when it became one.
         remaining: An estimate of the seconds that are left of its delay or pause, or of its
             deadline while it is reserved. It is None if there is no such limit.
         holder: The process that has reserved it, if any.
@@ -232,6 +234,7 @@ class JobInfo(Job[V]):
         "attempts",
         "created_at",
         "due_at",
+        "failed_at",
         "holder",
         "interruptions",
         "key",
@@ -255,6 +258,7 @@ class JobInfo(Job[V]):
         self.created_at: datetime | None = _to_datetime(record.created_at)
         self.due_at: datetime | None = _to_datetime(record.due_at)
         self.started_at: datetime | None = _to_datetime(record.started_at)
+        self.failed_at: datetime | None = _to_datetime(record.failed_at)
         self.remaining: float | None = None if record.timer_ms is None else record.timer_ms / 1000
         self.holder: JobHolder | None = record.holder and JobHolder._make(record.holder)
         self.successor: int | None = record.successor

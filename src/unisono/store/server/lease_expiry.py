@@ -39,6 +39,7 @@ from unisono._base.errors import CommitUnknown
 from unisono._base.holds import CLOCK_RATE_RATIO_MAX, RENEWALS_PER_LEASE
 from unisono._os.lease_host import ProcessIdentity, lease_host
 from unisono._os.linux.process_table import process_table
+from unisono._os.wall_clock import wall_time
 from unisono.replication.driver import LOG, ReplicaDriver
 from unisono.replication.protocol.client import CommitCallback
 from unisono.replication.status import StoreWait
@@ -48,6 +49,7 @@ from unisono.store.limits import (
     LEASES_PER_ENTRY_MAX,
 )
 from unisono.store.state.catalog import Catalog
+from unisono.store.state.job_rows import TIMES_LEVEL
 from unisono.store.state.lease_records import LeaseRecord
 from unisono.store.state.leases import LeaseTable
 from unisono.store.state.lock_table import FOUNDING_INDEX
@@ -140,6 +142,8 @@ class LeaseExpiry:
             self._timers[key] = self._loop.call_later(max(seconds, TIMER_SECONDS_MIN), callback)
 
     def _submit(self, operation: object, callback: CommitCallback = bool) -> None:
+        if isinstance(operation, Expire | Evict) and self._catalog.level >= TIMES_LEVEL:
+            operation = replace(operation, time=wall_time() // 10**9)
         if not self._driver.stopped.is_set():
             self._driver.submit((encode_operation(operation),), callback)
 

@@ -276,7 +276,7 @@ class Catalog:
             case Evict(number):
                 if session := self.leases.find(number):
                     self._abandon(session, has_exited=True)
-                self._sweep()
+                self._sweep(operation.time)
             case EndDelay(began_at, seconds):
                 self.locks.end_delay(began_at, seconds)
             case Tick() if operation.name == STORE_CLOCK and self.objects.clock.is_active:
@@ -396,7 +396,7 @@ class Catalog:
                 except UnisonoError as error:
                     results.append(Failure(error))
         if kind == LeaseCalls.kind:
-            self._sweep()
+            self._sweep(request.time)
         return results
 
     @table_command(ObjectCalls.delete)
@@ -671,7 +671,7 @@ class Catalog:
             for number, renewed_at in operation.leases:
                 if (lease := self.leases.find(number)) and lease.renewed_at == renewed_at:
                     self._abandon(lease, has_exited=False)
-        self._sweep()
+        self._sweep(operation.time)
 
     def _checkpoint_leases(self, operation: LeaseCheckpoint) -> None:
         """Shorten later countdowns. The conditions are those of `_expire`, for the same reasons."""
@@ -694,17 +694,17 @@ class Catalog:
                 self.leases.renew(lease)
         self._sweep()
 
-    def _sweep(self) -> None:
+    def _sweep(self, time: int = 0) -> None:
         """Remove one step's worth of the holdings of ended leases, which take turns."""
         ending, allowance = self.leases.ending, limits.HOLDINGS_PER_STEP_MAX
         while ending and allowance > 0:
             _, lease = ending.popitem(last=False)
             while lease.holdings and allowance > 0:
-                allowance -= _OBJECT_COST + self._release(lease, allowance)
+                allowance -= _OBJECT_COST + self._release(lease, allowance, time)
             if lease.holdings:
                 ending[lease.id] = lease
 
-    def _release(self, lease: LeaseRecord, count_max: int) -> int:
+    def _release(self, lease: LeaseRecord, count_max: int, time: int) -> int:
         """Remove holdings from one object, starting with the locks, and return their number."""
         if LOCK_TABLE in lease.holdings:
             count = self.locks.end_lease(lease.id, count_max)
@@ -712,7 +712,9 @@ class Catalog:
                 del lease.holdings[LOCK_TABLE]
             return count
         target = self.objects[name := next(reversed(lease.holdings))]
-        count = target.state.end_lease(lease.id, count_max, self.leases.index, self.token_base)
+        count = target.state.end_lease(
+            lease.id, count_max, self.leases.index, self.token_base, time
+        )
         if not target.state.has_lease(lease.id):
             del lease.holdings[name]
         self._settle(target)

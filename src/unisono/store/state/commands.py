@@ -63,7 +63,7 @@ class CommandContext(Struct, gc=False):
     lease: int = 0
     """The ID of the caller's session, or 0 if it has none."""
     time: int = 0
-    """The request's `ClientWrite.time`."""
+    """The entry's `WallTime`, or 0 if it has none."""
     is_full: bool = False
     """Whether the memory quota was used up when the command began."""
     last_job: int = 0
@@ -324,9 +324,9 @@ class ObjectState(Tracked):
     # -- changes that no client asks for -----------------------------------------------------------
 
     @contextmanager
-    def _changing(self, index: int, token_base: int) -> Iterator[None]:
+    def _changing(self, index: int, token_base: int, time: int = 0) -> Iterator[None]:
         """Allow changes, as a command could make them. Nothing rolls them back."""
-        self._context = CommandContext(index, token_base)
+        self._context = CommandContext(index, token_base, time=time)
         self._journal.undo = []
         try:
             yield
@@ -336,12 +336,14 @@ class ObjectState(Tracked):
     def tick(self, tick: Tick, member: bytes, index: int, token_base: int) -> None:
         """Advance the clock of an object that has `timers`, and handle those that run out."""
         assert self.timers is not None
-        with self._changing(index, token_base):
+        with self._changing(index, token_base, tick.time_ns // 10**9):
             self._on_due(self.timers.advance(tick, member.hex(), token_base + index))
 
-    def end_lease(self, lease: int, count_max: int, index: int, token_base: int) -> int:
+    def end_lease(
+        self, lease: int, count_max: int, index: int, token_base: int, time: int = 0
+    ) -> int:
         """Remove up to `count_max` holdings of an ended lease, and return how many there were."""
-        with self._changing(index, token_base):
+        with self._changing(index, token_base, time):
             return self._remove_holdings(lease, count_max)
 
     # -- what a type overrides ---------------------------------------------------------------------

@@ -416,6 +416,7 @@ class QueueState(JobTable):
             created_at=first.created_at or new.created_at,
             due_at=new.due_at if delay_ms and not first.attempt else first.due_at or new.due_at,
             started_at=first.started_at,
+            failed_at=first.failed_at,
         )
         job = self.add(values, row, delay_ms)[0]
         if first.key is not None:
@@ -575,7 +576,8 @@ class QueueState(JobTable):
         validate_ttl(delay_ms, 0)
         if job := self._find_reserved(ticket):
             row = self._row(job)
-            new = row._replace(attempt=row.attempt - 1, error=error or row.error)
+            new = row.failed(error, self._context.time) if error else row
+            new = new._replace(attempt=row.attempt - 1)
             (self._requeue if keeps_place else self._send_back)(job, row, new, delay_ms)
 
     @command(QueueCalls.fail)
@@ -593,7 +595,7 @@ class QueueState(JobTable):
             validate_ttl(pause_ms, 0)
         if job := self._find_reserved(ticket):
             old = self._row(job)
-            self._count_failure(job, old, old._replace(error=error), pause_ms)
+            self._count_failure(job, old, old.failed(error, self._context.time), pause_ms)
 
     @command(QueueCalls.postpone)
     def postpone(self, ticket: int, error: bytes) -> None:
@@ -606,7 +608,7 @@ class QueueState(JobTable):
             return
         old = self._row(job)
         if 1 < old.attempts < limits.JOB_ATTEMPTS_MAX:  # with one attempt, a job runs at most once
-            new = old._replace(attempts=old.attempts + 1, error=error)
+            new = old.failed(error, self._context.time)._replace(attempts=old.attempts + 1)
             self._count_failure(job, old, new, max(old.find_pause_ms(job), PAUSE_MS_MIN))
         else:
             self._end_attempt(job, error)
@@ -619,7 +621,7 @@ class QueueState(JobTable):
 
     def _end_attempt(self, job: int, error: bytes) -> None:
         old = self._row(job)
-        self._count_failure(job, old, old._replace(error=error), old.find_pause_ms(job))
+        self._count_failure(job, old, old.failed(error, self._context.time), old.find_pause_ms(job))
 
     def _count_failure(self, job: int, old: Row, new: Row, pause_ms: int | None) -> None:
         if old.started_at:  # the image must stay as it is below level 6
@@ -629,7 +631,8 @@ class QueueState(JobTable):
     def _interrupt(self, job: int, error: bytes) -> None:
         old = self._row(job)
         crashes = old.crashes + old.is_running
-        new = old._replace(error=error, interruptions=old.interruptions + 1, crashes=crashes)
+        new = old.failed(error, self._context.time)
+        new = new._replace(interruptions=old.interruptions + 1, crashes=crashes)
         # With one attempt, a job runs at most once.
         if crashes >= limits.JOB_INTERRUPTIONS_MAX or old.attempts == 1:
             self._send_back(job, old, new, None)

@@ -22,7 +22,8 @@ PAUSE_MS_MIN: Final = 1_000
 _LAYOUT: Final = Struct("<BBIQQQIIBBQQ")
 ROW_BYTES: Final = _LAYOUT.size
 _TIMES: Final = Struct("<QQ")
-_RUNNING, _PUT_WHEN_DUE, _HAS_TIMES = 1, 2, 4
+_FAILURE_TIME: Final = Struct("<Q")
+_RUNNING, _PUT_WHEN_DUE, _HAS_TIMES, _HAS_FAILED = 1, 2, 4, 8
 """The flags of a row. The second spares most jobs of a backlog the room for their times."""
 _PLACE_AT: Final = NUMBER_BYTES + calcsize("<BBIQQ")
 get_lane_and_place: Final = itemgetter(
@@ -55,15 +56,19 @@ class Row(NamedTuple):
     created_at: int = 0
     started_at: int = 0
     """When its latest attempt began."""
+    failed_at: int = 0
+    """When the attempt ended that has left `error`."""
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
         """Return the row that `encode` has encoded."""
         *fields, flags, lease, ticket = _LAYOUT.unpack_from(data)
+        at, times, failed_at = ROW_BYTES, (fields[4] if flags & _PUT_WHEN_DUE else 0, 0), 0
         if flags & _HAS_TIMES:
-            rest = data[ROW_BYTES + _TIMES.size :], *_TIMES.unpack_from(data, ROW_BYTES)
-        else:
-            rest = data[ROW_BYTES:], fields[4] if flags & _PUT_WHEN_DUE else 0, 0
+            times, at = _TIMES.unpack_from(data, at), at + _TIMES.size
+        if flags & _HAS_FAILED:
+            (failed_at,), at = _FAILURE_TIME.unpack_from(data, at), at + _FAILURE_TIME.size
+        rest = data[at:], *times, failed_at
         return tuple.__new__(cls, (*fields, bool(flags & _RUNNING), lease, ticket, *rest))
 
     def encode(self) -> bytes:
@@ -74,6 +79,8 @@ class Row(NamedTuple):
     def prepare(self) -> tuple[Callable[[int], bytes], bytes]:
         """Return the encoder of the fixed part, which takes the ticket, and the rest of the row."""
         flags, rest = _RUNNING * self.is_running, self.error
+        if self.failed_at:
+            flags, rest = flags | _HAS_FAILED, _FAILURE_TIME.pack(self.failed_at) + rest
         if self.started_at or self.created_at not in (0, self.due_at):
             flags, rest = flags | _HAS_TIMES, _TIMES.pack(self.created_at, self.started_at) + rest
         elif self.created_at:
@@ -87,7 +94,12 @@ class Row(NamedTuple):
     def reserved(self, lease: int, is_running: bool, now: int) -> "Row":
         """Return this row as it is in the job's next attempt, except for the ticket."""
         progress = self.attempt + 1, self.interruptions, self.crashes, is_running
-        return Row(RESERVED, *self[1:6], *progress, lease, 0, self.error, self.created_at, now)
+        times = self.created_at, now, self.failed_at
+        return Row(RESERVED, *self[1:6], *progress, lease, 0, self.error, *times)
+
+    def failed(self, error: bytes, now: int) -> Self:
+        """Return this row with the error of its attempt. One without a start keeps no time."""
+        return self._replace(error=error, failed_at=self.started_at and max(now, self.started_at))
 
     @property
     def is_last_attempt(self) -> bool:

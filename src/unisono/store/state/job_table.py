@@ -154,6 +154,7 @@ class JobTable(ObjectState):
             row.created_at,
             row.due_at,
             row.started_at,
+            row.failed_at,
             None if timer is None else ceil(timer.remaining_ms(clock_ms)),
             as_row(find_holder(self.leases.table, row.lease)) if row.lease else None,
             self._find_successor(job) if row.lease else None,
@@ -182,6 +183,8 @@ class JobTable(ObjectState):
             }
             if job.key is not None:
                 record["key"] = decode_key_for_display(job.key)
+            if job.failed_at:
+                record["failed_at"] = job.failed_at
             if job.holder is not None:
                 record |= JobHolder(*job.holder)._asdict() | {"started_at": job.started_at or None}
             yield record

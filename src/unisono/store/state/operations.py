@@ -4,6 +4,9 @@ from typing import Annotated, Final, TypeAlias
 
 from msgspec import Meta, Struct, msgpack
 
+WallTime: TypeAlias = Annotated[int, Meta(ge=0, le=2**62)]
+"""A member's wall-clock time, in seconds since the epoch. No decision may depend on it."""
+
 
 class _Record(Struct, frozen=True, array_like=True, gc=False):
     pass
@@ -117,8 +120,7 @@ class ClientWrite(_Record, frozen=True, tag=30):
     runs: bytes = b""
     refusal: bytes = b""
     """The encoded error, if the member has refused the write. It still uses up its number."""
-    time: Annotated[int, Meta(ge=0, le=2**62)] = 0
-    """The member's wall-clock time, in seconds since the epoch. No decision may depend on it."""
+    time: WallTime = 0
 
 
 class Connect(_Record, frozen=True, tag=31):
@@ -144,12 +146,14 @@ class Renewal(_Record, frozen=True, tag=32):
     leases: tuple[int, ...]
 
 
-class Expire(_Record, frozen=True, tag=33):
+class Expire(_Record, frozen=True, tag=33, omit_defaults=True):
     """End leases unless the log has a later view or renewal. In any case, remove some holdings."""
 
     view_index: int
     leases: tuple[tuple[int, int], ...]
     """The ID of each lease, and the log index of its last renewal."""
+    time: WallTime = 0
+    """It is left out below format level 6."""
 
 
 class LeaseCheckpoint(_Record, frozen=True, tag=36):
@@ -160,10 +164,12 @@ class LeaseCheckpoint(_Record, frozen=True, tag=36):
     """The ID of each lease, the log index of its last renewal, and the seconds counted since."""
 
 
-class Evict(_Record, frozen=True, tag=34):
+class Evict(_Record, frozen=True, tag=34, omit_defaults=True):
     """End a session whose process has exited."""
 
     session: int
+    time: WallTime = 0
+    """It is left out below format level 6."""
 
 
 class EndDelay(_Record, frozen=True, tag=35):

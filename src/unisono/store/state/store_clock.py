@@ -113,7 +113,8 @@ class StoreClock(Clock):
 
     def relay(self, name: bytes, timers: Timers[Any], schedule: Schedule) -> Tick:
         """Return the tick that brings an object's clock up to date."""
-        return Tick(name, timers.tick_id, self.clock_ms + schedule.offset_ms, self.serial_seen, 0)
+        clock_ms = self.clock_ms + schedule.offset_ms
+        return Tick(name, timers.tick_id, clock_ms, self.serial_seen, self.ticked_at_ns)
 
     def snapshot(self) -> bytes:
         """Return the clock's record. The objects' records have their schedules."""

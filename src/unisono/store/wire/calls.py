@@ -235,6 +235,7 @@ class JobRecord(NamedTuple):
     created_at: int
     due_at: int
     started_at: int
+    failed_at: int
     timer_ms: int | None
     """What is left of its delay, or of its deadline if it is reserved."""
     holder: tuple[str, str, int] | None

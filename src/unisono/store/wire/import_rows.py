@@ -61,6 +61,7 @@ class JobImport(NamedTuple):
     created_at: Time
     due_at: Time
     started_at: Time
+    failed_at: Time = 0
     may_be_imported: bool = False
     """Whether the import of another file has had jobs with IDs below and above this one."""
     digest: bytes = b""

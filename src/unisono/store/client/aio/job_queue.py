@@ -203,7 +203,7 @@ class Queue(Generic[V]):
         raises or the deadline passes. It also fails if the value does not fit the queue's type, in
         which case this call logs a warning and waits for another job. It does not count against
         `attempts` if the consumer dies or is interrupted, or if the block raises `QuotaExceeded`,
-        `CommitUnknown`, or an `Unavailable` other than `LockBusy` and `QueueEmpty`.
+        `CommitUnknown`, or an `Unavailable` that is not a `WaitTimedOut`.
 
         The block may raise `Retry` to choose its pause, or `GiveUp`. Like any other exception, they
         reach the caller, once the cluster has recorded the failure or cannot be reached.
@@ -424,7 +424,8 @@ class Queue(Generic[V]):
         Args:
             jobs_max: The maximum number of jobs, or None for no limit.
             bytes_max: The maximum total size of their encoded values, keys and last errors, plus 56
-                bytes for each, or 72 once it has been delayed or reserved. None sets no limit.
+                bytes for each, or up to 80 once it has been delayed or reserved. None sets no
+                limit.
 
         Raises:
             UsageError: If a limit is negative or not an integer.

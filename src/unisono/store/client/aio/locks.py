@@ -355,7 +355,8 @@ class Acquisition:
             A description of the cause, or an empty string if `stop` is set.
 
         Raises:
-            Unavailable: If an enclosing `unisono.timeout` block expires.
+            WaitTimedOut: If an enclosing `unisono.timeout` block expires.
+            Unavailable: If it expires in an outage. `WaitTimedOut` derives from it.
         """
         claim, stop = self._claim, check_stop(stop)
         if claim.hold.poll() == INHERITED:
@@ -364,7 +365,9 @@ class Acquisition:
         try:
             with suppress(Stopped):
                 if not await claim.wait_for_end(inf, stop):
-                    raise Unavailable(f"timed out while lock {self._terms.name!r} was still held")
+                    raise self._session.describe_timeout(
+                        f"lock {self._terms.name!r} was still held"
+                    )
         finally:
             claim.hold.watchers -= 1
         return claim.end_reason
@@ -797,7 +800,8 @@ class Barrier:
             True, or False if the caller has given up because `stop` is set.
 
         Raises:
-            Unavailable: If an enclosing `unisono.timeout` block expires.
+            WaitTimedOut: If an enclosing `unisono.timeout` block expires.
+            Unavailable: If it expires in an outage. `WaitTimedOut` derives from it.
             QuotaExceeded: If this client has too many lock requests.
             UsageError: If those already waiting expect another number of parties, or the
                 connection is closed.
@@ -816,13 +820,19 @@ class Barrier:
 
     async def _arrive(self, lease: int, number: int, **options: Unpack[WaitOptions]) -> bool:
         """Wait under one lease. Return False if that ends before the barrier opens."""
-        session, arguments = self._session, (number, self._parties)
+        session, arguments, has_arrived = self._session, (number, self._parties), False
         with suppress(LeaseLost, CommitUnknown):  # the read tells what has happened
             if await session.command(
                 LockCalls.arrive, self._name, arguments, lease=lease, is_fenced=False, **options
             ):
                 return True
-        return await session.read(LockCalls.passed, self._name, (lease, number), **options)
+            has_arrived = True
+        try:
+            return await session.read(LockCalls.passed, self._name, (lease, number), **options)
+        except Unavailable:
+            if not has_arrived or seconds_left() != 0:
+                raise
+            raise session.describe_timeout(f"barrier {self._name!r} was still closed") from None
 
 
 # -- Administration --------------------------------------------------------------------------------

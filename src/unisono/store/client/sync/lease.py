@@ -118,7 +118,8 @@ class Lease:
             also ends the wait.
 
         Raises:
-            Unavailable: If an enclosing `timeout` block expires.
+            WaitTimedOut: If an enclosing `timeout` block expires.
+            Unavailable: If it expires in an outage. `WaitTimedOut` derives from it.
         """
         if self._is_inherited and not confirmed:
             return INHERITED
@@ -154,7 +155,7 @@ class Lease:
                 session.step(session.core.keeper.end, state, LEASE_ENDED)
             except Unavailable:
                 if seconds_left() == 0:
-                    raise
+                    raise session.describe_timeout(f"lease {state.id} was still running") from None
             except UsageError:
                 if not session.is_closed:
                     raise

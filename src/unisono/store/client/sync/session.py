@@ -12,7 +12,14 @@ from weakref import ref
 
 from msgspec.structs import replace
 
-from unisono._base.errors import ClusterError, LeaseLost, Unavailable, UnisonoError, UsageError
+from unisono._base.errors import (
+    ClusterError,
+    LeaseLost,
+    Unavailable,
+    UnisonoError,
+    UsageError,
+    WaitTimedOut,
+)
 from unisono._base.holds import Hold, LeaseState
 from unisono._base.text import show_value
 from unisono._os import forks
@@ -148,6 +155,12 @@ class Session(Driver):
     def explain_unavailability(self) -> str:
         """Return what is wrong with each member, or an empty string if the client is in sync."""
         return self.core.channel.explain()
+
+    def describe_timeout(self, situation: str) -> Unavailable:
+        """Return the error for a wait that has run out, which tells an outage apart."""
+        if problem := self.explain_unavailability():
+            return Unavailable(f"timed out while {situation} ({problem})")
+        return WaitTimedOut(f"timed out while {situation}")
 
     # -- calls -------------------------------------------------------------------------------------
 
