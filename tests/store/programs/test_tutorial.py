@@ -130,7 +130,7 @@ def test_tutorial_works_as_printed(home: Path, installs: bool) -> None:
         else:
             reader.run("cd shop")
         # The README sends its readers here, so the default socket has served another store.
-        reader.run("unisono member &> /dev/null &")
+        reader.run("unisono member --data-dir earlier &> /dev/null &")
         reader.run("unisono data set config colour green --url unix: --timeout 60")
         assert reader.run("kill $!; wait $!; echo $?") == "0\n"
         for block in blocks:
