@@ -95,7 +95,7 @@ from unisono.store.state.operations import (
 from unisono.store.state.revocations import Revocations
 from unisono.store.state.store_clock import STORE_CLOCK, STORE_CLOCK_LEVEL, plan_visit
 from unisono.store.state.tables import UNSET
-from unisono.store.state.timers import Timers
+from unisono.store.state.timers import Clock, Timers
 from unisono.store.state.transactions import commit
 from unisono.store.wire.calls import (
     LeaseCalls,
@@ -619,7 +619,7 @@ class Catalog:
             self._adopt(target, timers, conversion.offset_ms)
             self._settle(target)
 
-    def _adopt(self, target: CatalogObject, timers: Timers[Any], offset_ms: float = -inf) -> None:
+    def _adopt(self, target: CatalogObject, timers: Clock, offset_ms: float = -inf) -> None:
         """Give an object its first schedule. Its clock never goes back."""
         clock = self.objects.clock
         clock.serial = max(clock.serial, timers.serial)
@@ -722,7 +722,7 @@ class Catalog:
 
     # -- reads -------------------------------------------------------------------------------------
 
-    def read_builtin(self, kind: str, name: bytes) -> Any:
+    def read_builtin(self, kind: str, name: bytes) -> ObjectState:
         """Return the state of an object, or an empty one. Raises UsageError."""
         target = self.objects.get(name, kind) or self._empty.get(kind)
         if target is None:
@@ -747,7 +747,7 @@ class Catalog:
         name = next(iter(lease.holdings), None)
         return "" if name is None else f"it has keys or jobs in {show_name(name)}"
 
-    def export(self, name: str | bytes) -> Any:
+    def export(self, name: str | bytes) -> object:
         """Return the contents of an object as plain values.
 
         A `Dict` is a dict, a `Set` a list, a `Queue` a list of records and a `Counter` an int.

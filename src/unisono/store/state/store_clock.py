@@ -6,13 +6,13 @@ the store's by a constant offset. Timers that were started below level 6 thus ke
 """
 
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Final
 
 from msgspec import Struct, msgpack
 
 from unisono.store.state.operations import Tick
 from unisono.store.state.tables import NUMBER_BYTES, UNSET, NumberTable, SortedList
-from unisono.store.state.timers import Clock, Timers
+from unisono.store.state.timers import Clock
 
 STORE_CLOCK_LEVEL: Final = 6
 STORE_CLOCK: Final = b""
@@ -33,7 +33,7 @@ class Schedule(Struct, frozen=True, array_like=True, gc=False):
     """The store's time at which it has a timer to handle, or UNSET."""
 
 
-def plan_visit(timers: Timers[Any], offset_ms: int) -> Schedule:
+def plan_visit(timers: Clock, offset_ms: int) -> Schedule:
     """Return the schedule for an object's timers.
 
     What a visit has left undone counts as due from that visit. A million keys that expire
@@ -111,7 +111,7 @@ class StoreClock(Clock):
         """
         return [self._unstarted.follow(self.serial_seen), self._due.follow(self.clock_ms)]
 
-    def relay(self, name: bytes, timers: Timers[Any], schedule: Schedule) -> Tick:
+    def relay(self, name: bytes, timers: Clock, schedule: Schedule) -> Tick:
         """Return the tick that brings an object's clock up to date."""
         clock_ms = self.clock_ms + schedule.offset_ms
         return Tick(name, timers.tick_id, clock_ms, self.serial_seen, self.ticked_at_ns)

@@ -133,7 +133,7 @@ defer: Final = Deferred
 """Calls a function with the given arguments once the result is awaited."""
 
 
-class _Poller(Protocol):
+class _ReceivingLoop(Protocol):
     is_receiving: bool
 
 
@@ -144,7 +144,7 @@ class _PlainFuture(asyncio.Future[Any]):
     call: Outcome | None
     """The call, until it has an outcome."""
     convert: Convert
-    poller: _Poller | None
+    poller: _ReceivingLoop | None
     """The driver's watch on the loop, if any. Asking asyncio for the loop takes a system call."""
 
     def notify(self, call: Outcome) -> None:

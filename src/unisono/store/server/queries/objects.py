@@ -3,13 +3,15 @@
 import asyncio
 from contextlib import ExitStack
 from functools import partial
+from typing import TypeVar
 
 from unisono._base.errors import UsageError
 from unisono.store.limits import QUEUES_PER_WAIT_MAX
 from unisono.store.server.queries import Answer, Query, answers, register
 from unisono.store.server.watches import IdleConsumers, Watches, read_changes
 from unisono.store.state.commands import QuerySpec
-from unisono.store.state.dictionary import FIRST_REVISION, WatchHistory
+from unisono.store.state.dictionary import FIRST_REVISION, DictState, WatchHistory
+from unisono.store.state.job_queue import QueueState
 from unisono.store.state.job_rows import READY
 from unisono.store.state.object_table import BUILTIN_TYPES
 from unisono.store.wire.calls import (
@@ -30,6 +32,8 @@ from unisono.store.wire.keys import (
     validate_number,
 )
 
+State = TypeVar("State", DictState, QueueState)
+
 
 def _run_query(spec: QuerySpec, query: Query, *arguments: object) -> object:
     if spec.reads_clock:
@@ -46,10 +50,15 @@ def _register_queries() -> None:
 _register_queries()
 
 
+def _read(query: Query, kind: type[State], name: bytes) -> State:
+    state = query.catalog.read_builtin(kind.kind, name)
+    assert isinstance(state, kind)
+    return state
+
+
 def _find_history(query: Query) -> WatchHistory:
     """Return the history of a dict. Call this again after waiting."""
-    history: WatchHistory = query.catalog.read_builtin(query.kind, query.name).history
-    return history
+    return _read(query, DictState, query.name).history
 
 
 @answers(DictCalls.either_contains)
@@ -58,7 +67,7 @@ def _either_contains(query: Query, key: StoredKey, other: bytes) -> bool:
     if type(other) is not bytes:
         raise UsageError(f"expected the name of a Dict, got {type(other).__name__}")
     query.require(Need.READ, "call Dict.contains", other)
-    return any(query.catalog.read_builtin(query.kind, x).contains(key) for x in (query.name, other))
+    return any(_read(query, DictState, x).contains(key) for x in (query.name, other))
 
 
 @answers(DictCalls.changes)
@@ -93,7 +102,7 @@ def _read_or_wait(
 @answers(DictCalls.wait_for_key)
 def _wait_for_key(query: Query, key: str, wait_ms: int) -> Answer[EventPage]:
     """Answer like `changes` from now on, but report a key that exists as having just been put."""
-    state = query.catalog.read_builtin(query.kind, query.name)
+    state = _read(query, DictState, query.name)
     revision = state.history.revision
     if (value := state.get(key)) is None:
         return _changes(query, key, revision, 0, wait_ms)
@@ -130,7 +139,7 @@ def _list_queues(query: Query, others: tuple[bytes, ...]) -> list[bytes]:
 def _find_ready(query: Query, *others: bytes) -> int | None:
     """Return the position of the first of the queues that has a ready job, if any."""
     for position, name in enumerate(_list_queues(query, others)):
-        if query.catalog.read_builtin(query.kind, name).indexes.counts[READY]:
+        if _read(query, QueueState, name).indexes.counts[READY]:
             return position
     return None
 
@@ -153,7 +162,7 @@ async def _wait_for_job(query: Query, names: list[bytes]) -> int:
     with ExitStack() as stack:
         for position, name in enumerate(names):
             if name not in lines:
-                find = partial(query.catalog.read_builtin, query.kind, name)
+                find = partial(_read, query, QueueState, name)
                 changed = partial(query.member.changes.wait, name)
                 lines[name] = IdleConsumers(find, changed, partial(lines.pop, name))
             lines[name].add(waiter, position)
