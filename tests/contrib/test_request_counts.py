@@ -3,13 +3,14 @@
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from django.conf import UserSettingsHolder, global_settings, settings
 from django.contrib.sessions.backends.base import UpdateError
 from django.core.cache import caches
 
-from unisono.contrib import _chunks
+from unisono.contrib import _chunks, _django
 from unisono.contrib.django import SessionStore, UnisonoCache, close_connections
 from unisono.store.client.remote.channel import Channel
 from unisono.store.wire.calls import DictCalls
@@ -48,7 +49,7 @@ def count(monkeypatch: pytest.MonkeyPatch) -> Count:
 
 @pytest.fixture
 def level_5(monkeypatch: pytest.MonkeyPatch) -> None:
-    for call in DictCalls.amend, DictCalls.either_contains:
+    for call in DictCalls.amend, DictCalls.amend_many, DictCalls.either_contains:
         monkeypatch.setattr(call, "level", 99)
 
 
@@ -58,6 +59,33 @@ def test_each_call_takes_one_request(cache: UnisonoCache, count: Count) -> None:
     assert count(lambda: cache.touch("absent")) == (False, "w")
     assert count(lambda: cache.touch("key")) == (True, "w")
     assert count(lambda: cache.delete("key")) == (True, "w")
+
+
+def test_limit_on_entries_costs_no_request_until_it_is_reached(
+    cache: UnisonoCache, count: Count, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_django, "Timer", Mock())  # it would report the hit at any moment
+    options = {"MAX_ENTRIES": 6, "NAME": "few", "REQUEST_TIMEOUT": 60}
+    cache = UnisonoCache(cache._url, {"OPTIONS": options})
+    cache.set("first", 1)
+    cache.set("large", bytes(2 * _chunks.CHUNK_BYTES))  # its chunks are not entries
+    assert count(lambda: cache.set("a", 1))[1] == "w"
+    assert count(lambda: cache.get("first")) == (1, "r")
+    assert count(lambda: cache.add("b", 1)) == (True, "w")
+    assert count(lambda: cache.set_many(dict.fromkeys("acd", 2))) == ([], "w")
+    cache.set("e", 1)
+    assert [*cache.get_many(["first", "large", *"abcde"])] == ["first", *"acde"]
+
+
+def test_deleting_many_keys_names_each_once(
+    cache: UnisonoCache, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cache.set_many(keys := dict.fromkeys(map(str, range(100, 200)), 1))
+    sent, send = list[Any](), Channel.send
+    monkeypatch.setattr(Channel, "send", lambda self, x: (sent.append(x), send(self, x)))
+    cache.delete_many(keys)
+    assert [x.runs.count(b":1:150") for x in sent if isinstance(x, Write)] == [1]
+    assert not cache.get_many(keys)
 
 
 def test_calls_that_keep_having_no_effect_stay_out_of_the_log(
@@ -106,13 +134,22 @@ def test_answers_depend_on_neither_level_nor_size(
         assert cache._replace("key", 2, None) and (cache.get("key"), entries.count()) == (2, 1)
         cache.set("key", value)
         assert cache.delete("key") and entries.count() == 0
+        assert (
+            cache.set_many({"key": value, "other": 1}) == [] == cache.set_many({"key": 3, "b": 4})
+        )
+        assert (cache.get("key"), entries.count()) == (3, 3)
+        cache.set("key", value)
+        cache.delete_many(["key", "other", "b", "absent"])
+        assert entries.count() == 0
         for _ in range(3):
             assert not (cache.delete("key") or cache.touch("key") or cache._replace("key", 2, None))
 
 
 @pytest.mark.usefixtures("level_5")
 def test_lower_level_is_not_asked_again(cache: UnisonoCache, count: Count) -> None:
+    cache._store._level_check_at = 0  # the fixture's write has already asked
     assert [count(lambda: cache.touch("key"))[1] for _ in range(2)] == ["wrw", "rw"]
+    assert count(lambda: cache.set("key", 2))[1] == "w"
 
 
 def test_pages_do_not_repeat_all_remaining_keys(

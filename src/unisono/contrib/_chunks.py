@@ -8,7 +8,7 @@ to them, as in shadow paging (Lorie, "Physical Integrity in a Large Segmented Da
 * One transaction stores the reference, gives the chunks the key's TTL and deletes those of the
   previous value. A reader therefore never mixes two values, and no chunk outlives its key.
 * The *marker* `(key,)` repeats the reference. A writer first assumes that there is none, and lets
-  the transaction check that, so that a small value takes a single round trip.
+  the members check that, so that a small value takes a single round trip.
 
 Only markers and chunks have tuples as keys, and only references are strings.
 """
@@ -17,11 +17,13 @@ import re
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from functools import partial
 from math import inf
 from typing import Any, Final, TypeAlias, TypeVar
 from uuid import uuid4
 
 from unisono import blocking
+from unisono.store.wire.keys import UNMET
 
 T = TypeVar("T")
 Value: TypeAlias = bytes | int
@@ -80,48 +82,67 @@ class LargeValues:
         if isinstance(value, int) or len(value) <= CHUNK_BYTES:
             if if_revision == 0:  # a missing key has no chunks to replace
                 return bool(self.entries.set(key, value, ttl=ttl, if_revision=0))
+            if if_revision is None and self._amend({key: value}, ttl) is not None:
+                return True
             return self._replace([key], {key: blocking.Put(value, ttl)}, required, {})
         with self._upload(value) as (reference, chunks):
             puts = dict.fromkeys([key, (key,)], blocking.Put(reference, ttl))
             return self._replace([key], puts, required | chunks, dict.fromkeys(chunks, ttl))
 
-    def set_many(self, values: Mapping[str, Value], ttl: float = inf) -> None:
-        """Store several values. That is atomic if they fit into one command."""
-        sizes = {key: measure(value) for key, value in values.items()}
+    def set_many(self, values: Mapping[str, Value], ttl: float = inf) -> int | None:
+        """Store several values. That is atomic if they fit into one command.
+
+        Return the number of values that the `Dict` then has, if the members have told it.
+        """
+        sizes, count = {key: measure(value) for key, value in values.items()}, None
         for key in values:
             if sizes[key] > CHUNK_BYTES:
                 del sizes[key]
                 self.set(key, values[key], ttl)
         for keys in split_batch(sizes, self._batch_bytes):
-            self._replace(keys, {key: blocking.Put(values[key], ttl) for key in keys}, {}, {})
+            if (count := self._amend({key: values[key] for key in keys}, ttl)) is None:
+                self._replace(keys, {key: blocking.Put(values[key], ttl) for key in keys}, {}, {})
+        return count
 
     def expire(self, key: str, ttl: float) -> bool:
         """Replace the TTL of `key`, and return whether it exists."""
-        return self._amend(key, lambda parts: {"expire": dict.fromkeys(parts, ttl)})
+        return self._change(key, None, ttl, lambda parts: {"expire": dict.fromkeys(parts, ttl)})
 
     def delete(self, key: str) -> bool:
         """Delete `key`, and return whether it existed."""
-        return self._amend(key, lambda parts: {"delete": parts})
+        return self._change(key, None, None, lambda parts: {"delete": parts})
 
     def overwrite(self, key: str, value: Value, ttl: float) -> bool:
         """Store a value of at most `CHUNK_BYTES` if `key` exists, and return whether it did."""
         put = {key: blocking.Put(value, ttl)}
-        return self._amend(key, lambda parts: {"put": put, "delete": parts[1:]})
+        return self._change(key, value, ttl, lambda parts: {"put": put, "delete": parts[1:]})
 
     def delete_many(self, keys: Iterable[str]) -> None:
         """Delete several keys. That is atomic if they fit into one command."""
         for batch in split_batch(dict.fromkeys(keys, 0)):
-            self._replace(batch, {}, {}, {})
+            if self._amend(dict.fromkeys(batch), None) is None:
+                self._replace(batch, {}, {}, {})
 
     def _read(self, keys: list[Any]) -> dict[Any, Any]:
         return self.entries.get_many(keys)
 
-    def _amend(self, key: str, plan: Callable[[list[Any]], dict[str, Any]]) -> bool:
-        """Commit the transaction that `plan` returns for the parts of `key`, if that exists."""
-        entries = self.entries
-        revision = self._try_level_6(
-            lambda: entries._amend(key, require={(key,): 0}, **plan([key]))
-        )
+    def _amend(
+        self, values: Mapping[str, Value | None], ttl: float | None, exists: bool | None = None
+    ) -> int | None:
+        """Call `Dict._amend`. None means that the change needs a transaction instead."""
+        return self._try_level_6(partial(self.entries._amend, values, ttl, exists))
+
+    def _change(
+        self,
+        key: str,
+        value: Value | None,
+        ttl: float | None,
+        plan: Callable[[list[Any]], dict[str, Any]],
+    ) -> bool:
+        """If `key` exists, amend it or else commit what `plan` returns for its parts."""
+        if (count := self._amend({key: value}, ttl, exists=True)) is not None:
+            return count != UNMET
+        entries, revision = self.entries, None
         while revision is None and (entry := entries.entry(key)):
             changes = plan(list_parts(key, entry.value))
             revision = entries.transaction(require={key: entry.revision}, **changes)

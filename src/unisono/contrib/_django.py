@@ -29,6 +29,7 @@ from uuid import uuid4
 
 from unisono import blocking
 from unisono.contrib._chunks import CHUNK_BYTES, LargeValues, list_parts, measure, split_batch
+from unisono.store.wire.keys import UNMET
 
 _logger: Final = logging.getLogger("unisono.contrib.django")
 _NATIVE_INTEGERS: Final = range(-(2**63), 2**63)
@@ -89,6 +90,8 @@ class Store(LargeValues):
             self._batch_bytes = min(self._batch_bytes, limits.bytes_max)
         self._limited_at = self._report_at = -inf
         self._hits: set[Any] = set()
+        self._has_aging_hits = False
+        """Whether the members could evict one of those keys for the next write."""
 
     def write(self, values: Mapping[str, int | bytes], ttl: float) -> list[str]:
         """Set keys. Delete and return those whose values are too large for the cache."""
@@ -97,9 +100,9 @@ class Store(LargeValues):
             return []
         if fitting := {key: value for key, value in values.items() if self._fits(value)}:
             self._prepare_write()
-            self.set_many(fitting, ttl)
-            self._finish_write(fitting)
-        self.delete_many(skipped := [key for key in values if key not in fitting])
+            self._finish_write(fitting, self.set_many(fitting, ttl))
+        if skipped := [key for key in values if key not in fitting]:
+            self.delete_many(skipped)
         return skipped
 
     def add(self, key: str, value: int | bytes, ttl: float) -> bool:
@@ -111,8 +114,11 @@ class Store(LargeValues):
 
         def write() -> bool:
             self._prepare_write()
-            if is_added := self.set(key, value, ttl, if_revision=0):
-                self._finish_write({key: value})
+            is_small = measure(value) <= CHUNK_BYTES
+            count = self._amend({key: value}, ttl, exists=False) if is_small else None
+            is_added = self.set(key, value, ttl, if_revision=0) if count is None else count != UNMET
+            if is_added:
+                self._finish_write({key: value}, count)
             return is_added
 
         return self._attempt("add", lambda: not self._current.contains(key), write)
@@ -190,6 +196,7 @@ class Store(LargeValues):
         found, aging = self.entries._get_aging(keys)
         for key in found if self._limits.entries_max else aging:  # members do not know that limit
             self._hits.update(list_parts(key, found[key]))
+        self._has_aging_hits |= bool(aging)
         if self._hits and (now := time.monotonic()) >= self._report_at:
             self._report_at = now + _REPORT_SECONDS
             with suppress(RuntimeError):  # the interpreter is exiting
@@ -201,7 +208,7 @@ class Store(LargeValues):
             self._report_hits()
 
     def _report_hits(self) -> None:
-        hits = self._hits.copy()
+        self._has_aging_hits, hits = False, self._hits.copy()
         self._hits -= hits
         for keys in split_batch(dict.fromkeys(hits, 0)):
             self.entries._use(keys)
@@ -213,18 +220,22 @@ class Store(LargeValues):
         return size <= limit
 
     def _prepare_write(self) -> None:
-        self._report_hits()
+        if self._has_aging_hits:
+            self._report_hits()
         if (now := time.monotonic()) - self._limited_at >= _LIMITS_SECONDS:
             self.entries.set_limits(bytes_max=self._limits.bytes_max, evict=True)
             self._limited_at = now
 
-    def _finish_write(self, values: Mapping[str, int | bytes]) -> None:
-        """Evict what stored values displace, as far as the members have not done that."""
+    def _finish_write(self, values: Mapping[str, int | bytes], count: int | None) -> None:
+        """Evict what stored values displace, as far as the members have not done that.
+
+        `count` is the number of entries after the write, if that is known.
+        """
         entries_max, bytes_max, _ = self._limits
         with suppress(blocking.UnisonoError):  # the write has succeeded, and a later one catches up
             if max(map(measure, values.values())) > CHUNK_BYTES:  # one command evicts only so many
                 self.entries.set_limits(bytes_max=bytes_max, evict=True)
-            if entries_max is not None and self.entries.count() > entries_max:
+            if entries_max and (self.entries.count() if count is None else count) > entries_max:
                 self._cull(values, entries_max)
 
     def _cull(self, kept: Collection[str], entries_max: int) -> None:
@@ -234,6 +245,7 @@ class Store(LargeValues):
         """
         if len(self.entries._list_strings("")) <= entries_max:  # chunks do not count
             return
+        self._report_hits()
         oldest = sorted((x.created, x.key) for x in self.entries.entries() if type(x.key) is str)
         if (excess := len(oldest) - entries_max) <= 0:
             return

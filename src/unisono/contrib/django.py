@@ -284,11 +284,12 @@ class UnisonoCache(BaseCache):
     @property
     def _store(self) -> Store:
         options = self._options
-        shared = {"credentials": options["CREDENTIALS"], "timeout": self._seconds}
+        url, credentials, seconds = self._url, options["CREDENTIALS"], self._seconds
+        # It connects at its first call.
+        cluster = lock_cluster = find_connection(url, credentials=credentials, timeout=seconds)
         # A lock's holder must see its predecessor's writes, whatever the clocks do.
-        reads = "linearizable" if lock_depth.get() else self._reads
-        cluster = find_connection(self._url, reads=reads, **shared)
-        lock_cluster = find_connection(self._url, **shared)  # It connects at its first call.
+        if (reads := self._reads) != "linearizable" and not lock_depth.get():
+            cluster = find_connection(url, credentials=credentials, reads=reads, timeout=seconds)
         return _find_store(cluster, options["NAME"], self._limits, lock_cluster)
 
     def _ttl(self, timeout: Any) -> float:

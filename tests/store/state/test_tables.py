@@ -217,3 +217,54 @@ def test_failed_command_leaves_every_part_unchanged(name: str, error: str) -> No
 def test_attributes_cannot_change_outside_a_command() -> None:
     with pytest.raises(UsageError, match="outside a command"):
         DictState(LeaseTable([]), 0).timers.clock_ms = 1
+
+
+def test_heads_are_the_same_in_bulk() -> None:
+    table, plain = load(KeyTable, []), ["", "a", "\xff\ud800", "\udc00\U0010ffff"]
+    for keys in plain, *([*plain, key] for key in KEYS):
+        assert table.pack_many(keys) == [*map(table.pack, keys)]
+
+
+def remove_run_by_run(table: KeyTable, keys: list[str]) -> None:
+    """Apply the rule of all format levels: a page is reviewed after each run of adjacent keys."""
+    for number, start, end in table._find_runs(table.select(keys)):
+        page = table._open_page(number)
+        size = sum(map(len, page.entries[start:end]))
+        del page.entries[start:end], page.cells[2 * start : 2 * end]
+        table._resize(number, -size)
+
+
+@pytest.mark.parametrize("seed", fuzzed(range(3)))
+def test_removal_searches_once_and_divides_pages_by_the_rule(
+    monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    monkeypatch.setattr(tables, "PAGE_ENTRIES_MAX", 16)
+    random, keys = Random(seed), [f"{number:03}" for number in range(600)]
+    table, reference = load(KeyTable, []), load(KeyTable, [])
+    table._journal.undo, reference._journal.undo = [], []
+    for key in random.sample(keys, 500):
+        cells = array("Q", random.choices(range(50), k=2))
+        table.insert(key, b"", cells)
+        reference.insert(key, b"", cells)
+    search, searches = tables.bisect_left, list[object]()
+    monkeypatch.setattr(tables, "bisect_left", lambda *x: searches.append(x[1]) or search(*x))
+    for _ in range(25):
+        starts = random.sample(range(600), 6)
+        doomed = [*{x: 0 for at in starts for x in keys[at : at + random.choice([1, 20])]}]
+        missing, pages = [key for key in doomed if key not in table], len(table._bounds)
+        searches.clear()
+        assert table.discard_many(doomed)[0] == missing
+        repeated = [x for x in map(table.pack, doomed) if searches.count(x) > 1]
+        assert len(repeated) <= 2 * len(starts) + pages - len(table._bounds)  # only after a merge
+        remove_run_by_run(reference, doomed)
+        assert table._bounds == reference._bounds
+        table.check_invariants()
+
+
+def test_strings_are_counted_apart(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tables, "PAGE_ENTRIES_MAX", 4)
+    table = load(KeyTable, [])
+    table._journal.undo = []
+    for key in Random(1).sample(KEYS, len(KEYS)):
+        assert table.count_strings() == sum(type(each) is str for each in table)
+        table[key] = b""

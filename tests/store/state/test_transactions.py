@@ -204,7 +204,7 @@ def check_rules() -> None:
         (transactions, "_rehearse", "in runs:", "in runs[:1]:"),
         (ObjectState, "rehearse", "self._journal.roll_back()", "pass"),
         (ObjectState, "rehearse", "fields.update(values)", "pass"),
-        (DictState, "_commit", "context.is_rehearsal", "False"),
+        (DictState, "_commit", "if context.is_rehearsal", "if False"),
         (Catalog, "_open_for_rehearsal", "<= 0", "<= -2**60"),
     ],
     ids=lambda change: change[2],

@@ -67,14 +67,17 @@ from unisono.store.wire.keys import (
     HEADER,
     NO_EXPIRY,
     SESSION_LEASE,
+    UNMET,
     Selection,
     StoredKey,
     check_key_count,
     check_prefix,
     check_stored_key,
     decode_key_for_display,
+    encode_key,
     has_prefix,
     validate_key,
+    validate_keys,
     validate_number,
     validate_ttl,
 )
@@ -246,8 +249,7 @@ class DictState(ObjectState):
     def update(self, puts: dict[StoredKey, bytes]) -> None:
         """Set several keys in one revision, and keep their expiries."""
         self._charge_keys(len(puts))
-        for key in _check_dict(puts):
-            validate_key(key)
+        validate_keys(_check_dict(puts))
         self._commit(puts, {})
 
     @command(DictCalls.transaction)
@@ -270,31 +272,46 @@ class DictState(ObjectState):
                 raise UsageError("a transaction can only give a lease to keys that it puts")
         for key in _check_dict(required):
             check_stored_key(key)
-        for key in deletes:
-            validate_key(key)
-        if self._find_conflict(required) is not None:
+        validate_keys(deletes)
+        if required and self._find_conflict(required) is not None:
             return None
-        for key in puts:
-            validate_key(key)
+        validate_keys(puts)
         remaining = {
             key: each
             for key, each in expiries.items()
             if key in puts or (key in self._items and key not in deletes)
         }
-        return self._commit(puts, remaining, self._items.select(deletes))
+        return self._commit(puts, remaining, [*deletes])
 
     @command(DictCalls.amend)
     def amend(
-        self,
-        key: StoredKey,
-        required: dict[StoredKey, int],
-        puts: dict[StoredKey, bytes],
-        expiries: dict[StoredKey, Expiry],
-        deletes: dict[StoredKey, None],
+        self, key: StoredKey, value: bytes | None, ttl_ms: int | None, exists: bool | None
     ) -> int | None:
-        """Run a `transaction` if `key` exists, whatever its revision. Otherwise, return 0."""
+        """Run `amend_many` for one key. Return UNMET if `exists` is given and wrong about it."""
         check_stored_key(key)
-        return self.transaction(required, puts, expiries, deletes) if key in self._items else 0
+        if exists is not None and exists != (key in self._items):
+            return UNMET
+        return self.amend_many({key: value}, ttl_ms)
+
+    @command(DictCalls.amend_many)
+    def amend_many(self, values: dict[StoredKey, bytes | None], ttl_ms: int | None) -> int | None:
+        """Delete keys if `ttl_ms` is None. Otherwise, give them that TTL and any new value.
+
+        Return the number of keys that are then strings. Adapters mark a key whose value has further
+        parts with the key `(key,)`. If one has such a marker, change nothing and return None.
+        """
+        keys, items = _check_dict(values), self._items
+        self._charge_keys(len(keys), 0 if ttl_ms is None else len(keys))
+        validate_keys(keys)
+        if items.may_have_others and items.select([encode_key((key,)) for key in keys]):
+            return None
+        if ttl_ms is None:
+            self._commit({}, {}, [*keys])
+        else:
+            puts = {key: value for key, value in keys.items() if value is not None}
+            present = puts if len(puts) == len(keys) else [*puts, *items.select(keys)]
+            self._commit(puts, dict.fromkeys(present, (ttl_ms, None)))
+        return items.count_strings()
 
     def _find_conflict(self, required: dict[StoredKey, int]) -> StoredKey | None:
         found = {key: self._revision_of(key) for key in self._items.select(required)}
@@ -402,8 +419,7 @@ class DictState(ObjectState):
     def use(self, keys: dict[StoredKey, None]) -> None:
         """Make keys the last to be evicted. That takes a revision, which has no events."""
         self._charge_keys(len(keys))
-        for key in _check_dict(keys):
-            validate_key(key)
+        validate_keys(_check_dict(keys))
         if self._evicts:
             self.history.record(("delete", [], [], []), self._context.token_base)
             self._promote(filter(self._items.__contains__, keys), self.history.revision)
@@ -468,8 +484,8 @@ class DictState(ObjectState):
     ) -> int:
         """Write and delete keys in one revision, and return the revision of the object.
 
-        The keys of `puts` must be valid. `deletes` must be distinct other keys that exist. The keys
-        of `expiries` must exist or be put. Changing only expiries takes no revision.
+        The keys of `puts` must be valid. `deletes` must be distinct other keys. The keys of
+        `expiries` must exist or be put. Changing only expiries takes no revision.
         """
         context, history = self._context, self.history
         for value in puts.values():
@@ -479,6 +495,8 @@ class DictState(ObjectState):
         if expiries:
             self._validate_expiries(expiries)
             changed = {**puts, **expiries}
+        if deletes and (changed or context.is_rehearsal):  # otherwise, `_discard` finds them
+            deletes = self._items.select(deletes)
         is_limited = context.is_full or self._keys_max is not None or self._bytes_max is not None
         if is_limited and changed:
             deletes = [*deletes, *self._make_room(puts, expiries, deletes)]
@@ -488,15 +506,15 @@ class DictState(ObjectState):
             return revision
         leased = self._measure_leased(changed, deletes) if self._leased_bytes else 0
         if deletes:
-            self._discard(deletes)
+            deletes = self._discard(deletes)
             changed = {key: None for key in changed if key in puts or key in self._items}
         if changed:
             self._write(changed, puts, expiries, revision)
         if leased or self._leased.size_bytes:
             self._leased_bytes += self._measure_leased(changed) - leased
-        if has_events:
+        if puts or deletes:
             history.record((removal, deletes, [*puts], [*puts.values()]), context.token_base)
-        return revision
+        return history.revision
 
     def _write(
         self,
@@ -536,8 +554,11 @@ class DictState(ObjectState):
         cells = array("Q", (UNSET, UNSET, UNSET, revision))
         self._items.insert(key, _REVISION.pack(revision) + value, cells)
 
-    def _discard(self, keys: Sequence[StoredKey]) -> None:
-        cells, width = self._items.delete_many(keys), self._items.width
+    def _discard(self, keys: Sequence[StoredKey]) -> Sequence[StoredKey]:
+        """Remove keys, and return those that existed."""
+        (missing, cells), width = self._items.discard_many(keys), self._items.width
+        if missing:
+            keys = [*filterfalse({*missing}.__contains__, keys)]
         self.timers.on_deleted(cells)
         by_lease: dict[int, list[StoredKey]] = {}
         for index, key in enumerate(keys if self._leased.size_bytes else ()):
@@ -545,6 +566,7 @@ class DictState(ObjectState):
                 by_lease.setdefault(lease, []).append(key)
         for lease, own in by_lease.items():
             self._leave_lease(lease, own)
+        return keys
 
     def _discard_all(self) -> None:
         """Remove all keys. If they are many, watches fail instead of reporting each of them."""

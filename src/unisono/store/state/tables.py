@@ -27,7 +27,7 @@ from heapq import heappop, heappush
 from itertools import chain, islice, takewhile
 from operator import add, attrgetter, methodcaller
 from struct import Struct as Layout
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar, cast
 
 from msgspec import Struct
 
@@ -48,6 +48,7 @@ CELL_BYTES: Final = 10
 """The same for each of its columns, including spare capacity."""
 UNSET: Final = 2**64 - 1
 """The initial value in a column. Such entries are not ranked."""
+_BULK_KEYS_MIN: Final = 4
 _STALE_PAGES_MAX: Final = 256
 _NUMBER: Final = Layout(">Q")
 NUMBER_BYTES: Final = _NUMBER.size
@@ -117,6 +118,10 @@ class Table(Collection, Mapping[K, bytes]):
     @abstractmethod
     def unpack(entry: bytes, /) -> K:
         """Return the key of an entry or a head."""
+
+    def pack_many(self, keys: Sequence[K]) -> list[bytes]:
+        """Return the head for each key."""
+        return [*map(self.pack, keys)]
 
     def measure_entry(self, key: K, value_bytes: int = 0) -> int:
         """Return what an entry adds to `memory_bytes`."""
@@ -212,34 +217,61 @@ class Table(Collection, Mapping[K, bytes]):
         self._resize(number, len(entry))
 
     def __delitem__(self, key: K) -> None:
-        _, number, index, entry = self._locate(key)
-        if entry is None:
-            raise KeyError(key)
-        self._remove([(number, index, index + 1)])
+        self.delete_many([key])
 
     def delete_many(self, keys: Sequence[K]) -> Cells:
-        """Remove keys that exist, and return their columns. Adjacent keys go in one step."""
-        return self._remove(self._find_runs(keys))
+        """Remove keys that exist, and return their columns."""
+        missing, cells = self.discard_many(keys)
+        if missing:
+            raise KeyError(missing[0])
+        return cells
 
-    def _remove(self, runs: Iterable[tuple[int, int, int]]) -> Cells:
-        removed, width, undo = array("Q"), self.width, self._journal.undo
-        rankings = self._rankings.values()
-        self._last_key = _NO_KEY
-        for number, start, end in runs:
-            if (page := self._pages[number]).epoch != self._epoch:
-                page = self._open_page(number)
-            span = slice(start * width, end * width)
-            entries, cells = page.entries[start:end], page.cells[span]
-            undo.append((Table._restore, self, cells, entries))
-            del page.entries[start:end], page.cells[span]
+    def discard_many(self, keys: Sequence[K]) -> tuple[list[K], Cells]:
+        """Remove keys with one search for each. Return the missing ones, and the others' columns.
+
+        A run of adjacent keys goes in one step, and a page is merged only between two runs. Missing
+        keys do not end a run.
+        """
+        heads, bounds, pages, width = self.pack_many(keys), self._bounds, self._pages, self.width
+        missing, removed, undo = list[K](), array("Q"), self._journal.undo
+        rankings, restore, count = self._rankings.items(), Table._restore, len(heads)
+        done = freed = 0
+        gap: tuple[int, int] | None = None  # where the last run was, if it has left its page sparse
+        while done < count:
+            number = bisect_right(bounds, head := heads[done]) - 1
+            entries = (page := pages[number]).entries
+            start, length = bisect_left(entries, head), len(entries)
+            if start == length or not entries[start].startswith(head):
+                missing.append(keys[done])
+                done += 1
+                continue
+            if gap and gap != (number, start):
+                self._merge(gap[0])
+                gap = None
+                continue
+            end, done, size = start + 1, done + 1, len(entries[start])
+            while done < count and end < length and entries[end].startswith(heads[done]):
+                end, done, size = end + 1, done + 1, size + len(entries[end])
+            if page.epoch != self._epoch:
+                entries = (page := self._open_page(number)).entries
+            cells = page.cells[span := slice(start * width, end * width)]
+            undo.append((restore, self, cells, entries[start:end]))
+            del entries[start:end], page.cells[span]
+            page.size_bytes -= size
+            freed += size
             removed += cells
-            self._count -= end - start
-            for ranking in rankings:
-                if self._bounds[number] not in ranking.stale:
-                    self._note_cells(number, cells)
-                    break
-            self._resize(number, -len(entries[0]) if end - start == 1 else -sum(map(len, entries)))
-        return removed
+            gap = (number, start) if 4 * (length - end + start) < PAGE_ENTRIES_MAX else None
+            bound = bounds[number]
+            for column, ranking in rankings:
+                if bound not in ranking.stale and ranking.minima.get(bound) in cells:
+                    self._mark_stale(column, bound)
+        if gap:
+            self._merge(gap[0])
+        self._count -= count - len(missing)
+        self.size_bytes -= freed
+        self.memory_bytes = self.size_bytes + self.overhead_bytes * self._count
+        self._last_key = _NO_KEY
+        return missing, removed
 
     def _restore(self, cells: "Cells | None", entries: list[bytes]) -> None:
         """Bring back entries that have been removed with their cells, or else overwritten."""
@@ -274,10 +306,14 @@ class Table(Collection, Mapping[K, bytes]):
         count, size = len(page.entries), page.size_bytes
         if count > PAGE_ENTRIES_MAX or (size > IMAGE_RECORD_BYTES and count > 1):
             self._rebuild(number, number + 1)
-        elif growth < 0 and 4 * count < PAGE_ENTRIES_MAX and 8 * size < IMAGE_RECORD_BYTES:
-            if len(self._pages) > 1:
-                first = min(number, len(self._pages) - 2)
-                self._rebuild(first, first + 2)
+        elif growth < 0 and 4 * count < PAGE_ENTRIES_MAX:
+            self._merge(number)
+
+    def _merge(self, number: int) -> None:
+        """Join a page that has few entries with a neighbour, unless they are large."""
+        if 8 * self._pages[number].size_bytes < IMAGE_RECORD_BYTES and len(self._pages) > 1:
+            first = min(number, len(self._pages) - 2)
+            self._rebuild(first, first + 2)
 
     def _rebuild(self, first: int, end: int) -> None:
         """Replace adjacent pages with as many as their entries need."""
@@ -461,6 +497,14 @@ class KeyTable(Table[StoredKey]):
             data = data.replace(b"\1", b"\1\2").replace(b"\0", b"\1\1")
         return data + b"\0"
 
+    def pack_many(self, keys: Sequence[StoredKey]) -> list[bytes]:
+        """Return the head for each key, in one step if they are strings that need no escapes."""
+        if len(keys) >= _BULK_KEYS_MIN and {*map(type, keys)} == {str}:
+            data = "\0\1".join(cast("Sequence[str]", keys)).encode("utf-8", "surrogatepass") + b"\0"
+            if data.count(0) == len(keys) == data.count(1) + 1:
+                return data.split(b"\1")
+        return [*map(self.pack, keys)]
+
     @staticmethod
     def unpack(entry: bytes, /) -> StoredKey:
         """Return the key of an entry or a head."""
@@ -498,16 +542,30 @@ class KeyTable(Table[StoredKey]):
 
     def select(self, keys: Iterable[StoredKey]) -> list[StoredKey]:
         """Return those of `keys` that exist. Most tables have only strings, which come first."""
-        last = self._pages[-1].entries
-        if last and last[-1] < _AFTER_STRINGS:
-            keys = [key for key in keys if type(key) is str]
-        found, bounds, pages, pack = [], self._bounds, self._pages, self.pack
-        for key in keys:
-            entries = pages[bisect_right(bounds, head := pack(key)) - 1].entries
+        keys = [*keys] if self.may_have_others else [key for key in keys if type(key) is str]
+        if len(keys) < _BULK_KEYS_MIN:  # the command then finds the last one without a search
+            return [*filter(self.__contains__, keys)]
+        found, bounds, pages = [], self._bounds, self._pages
+        for key, head in zip(keys, self.pack_many(keys), strict=True):
+            entries = pages[bisect_right(bounds, head) - 1].entries
             index = bisect_left(entries, head)
             if index < len(entries) and entries[index].startswith(head):
                 found.append(key)
         return found
+
+    @property
+    def may_have_others(self) -> bool:
+        """False if all keys are known to be strings."""
+        last = self._pages[-1].entries
+        return not last or last[-1] >= _AFTER_STRINGS
+
+    def count_strings(self) -> int:
+        """Return the number of keys that are strings. This visits only the pages of the others."""
+        if not self.may_have_others:
+            return self._count
+        pages, first = self._pages, bisect_right(self._bounds, _AFTER_STRINGS) - 1
+        whole = sum(map(len, map(attrgetter("entries"), pages[first:])))
+        return self._count - whole + bisect_left(pages[first].entries, _AFTER_STRINGS)
 
     def list_cells(self, first: StoredKey) -> Iterator[tuple[bytes, Cells]]:
         """Iterate over the values and columns from a key on. The table must not change."""

@@ -137,7 +137,12 @@ class DictCalls:
     put: CommandType[KeyWrite, int | None] = CommandType()
     update: CommandType[tuple[dict[StoredKey, bytes]], None] = CommandType()
     transaction: CommandType[KeyChanges, int | None] = CommandType()
-    amend: CommandType[tuple[StoredKey, *KeyChanges], int | None] = CommandType(level=6)
+    amend: CommandType[tuple[StoredKey, bytes | None, int | None, bool | None], int | None] = (
+        CommandType(level=6)
+    )
+    amend_many: CommandType[tuple[dict[StoredKey, bytes | None], int | None], int | None] = (
+        CommandType(level=6)
+    )
     increment: CommandType[tuple[StoredKey, int, int | None, bool], int | None] = CommandType()
     delete: CommandType[tuple[StoredKey, int | None], bool] = CommandType()
     pop: CommandType[tuple[StoredKey], bytes | None] = CommandType()

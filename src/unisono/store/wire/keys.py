@@ -9,6 +9,7 @@ explains. Members only compare the bytes, so equal keys must have the same encod
 A record is one `bytes` object: a header, followed by the value as its writer encoded it.
 """
 
+from collections.abc import Collection
 from datetime import UTC, date, datetime, timedelta
 from struct import Struct
 from types import NoneType
@@ -111,6 +112,8 @@ NO_EXPIRY: Final = -1
 """The TTL that removes a key's expiry."""
 SESSION_LEASE: Final = -1
 """Stands for the lease of the session that has sent the command."""
+UNMET: Final = -1
+"""The result of `amend` if its condition does not hold."""
 
 
 def measure_key(key: StoredKey) -> int:
@@ -125,6 +128,13 @@ def validate_key(key: Any) -> None:
     check_stored_key(key)
     if (size := measure_key(key)) > KEY_BYTES_MAX:
         raise UsageError(f"key too long: {size} bytes (maximum {KEY_BYTES_MAX})")
+
+
+def validate_keys(keys: Collection[Any]) -> None:
+    """Call `validate_key` for each key, unless all are evidently valid."""
+    if len(keys) < 4 or {*map(type, keys)} != {str} or 4 * max(map(len, keys)) > KEY_BYTES_MAX:
+        for key in keys:
+            validate_key(key)
 
 
 def validate_number(name: str, number: object, low: int, high: int = 2**63 - 1) -> None:

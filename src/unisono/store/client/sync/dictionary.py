@@ -153,7 +153,8 @@ class Dict(Generic[K, V]):
 
     def contains(self, key: K) -> bool:
         """Return True if `key` exists."""
-        return self._session.read(DictCalls.contains, self._name, (self._keys.encode_key(key),))
+        arguments = (self._keys.encode_key(key),)
+        return self._session.read(DictCalls.contains, self._destination.name, arguments)
 
     def get_many(self, keys: Iterable[K]) -> dict[K, V]:
         """Return those of `keys` that exist, with their values.
@@ -182,7 +183,7 @@ class Dict(Generic[K, V]):
         done, count = 0, KEYS_PER_COMMAND_MAX
         while done < len(keys):
             wanted = _take_page(keys[done : done + count])
-            rows = self._session.read(query, self._name, (wanted,))
+            rows = self._session.read(query, self._destination.name, (wanted,))
             for key, row in zip(wanted, rows, strict=False):
                 on_row(key, row)
             done, count = done + len(rows), min(2 * len(rows), KEYS_PER_COMMAND_MAX)
@@ -536,12 +537,19 @@ class Dict(Generic[K, V]):
     def _either_contains(self, key: K, other: Dict[K, V]) -> bool:
         """Return True if this dictionary or `other` has `key`."""
         arguments = self._keys.encode_key(key), other._destination.name
-        return self._session.read(DictCalls.either_contains, self._name, arguments)
+        return self._session.read(DictCalls.either_contains, self._destination.name, arguments)
 
-    def _amend(self, key: K, **changes: Any) -> int | None:
-        """Run a `transaction` without ephemeral keys if `key` exists. Otherwise, return 0."""
-        arguments = self._keys.encode_key(key), *self._encode_changes(**changes)
-        return self._session.write(self._destination, DictCalls.amend, arguments)
+    def _amend(
+        self, values: Mapping[str, V | None], ttl: float | None, exists: bool | None = None
+    ) -> int | None:
+        """Send `DictState.amend_many`, or `amend` for one key. None stands for no new value."""
+        write, encode_key, encode = self._session.write, self._keys.encode_key, self._values.encode
+        ttl_ms = None if ttl is None else _encode_ttl(ttl)
+        data: dict[StoredKey, bytes | None]
+        data = {encode_key(x): None if y is None else encode(y) for x, y in values.items()}
+        if len(data) != 1:
+            return write(self._destination, DictCalls.amend_many, (data, ttl_ms))
+        return write(self._destination, DictCalls.amend, (*data.popitem(), ttl_ms, exists))
 
     def _use(self, keys: Iterable[K]) -> None:
         """Make `keys` the last to be evicted."""
