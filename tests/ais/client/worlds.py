@@ -137,8 +137,8 @@ class _Connection:
         self._connection = asynchronous
         self._descriptor = os.eventfd(0)
 
-    def run_locked(self, do: Callable[[], Any]) -> Any:
-        return self._connection.run_locked(do)
+    def run_locked(self, do: Callable[..., Any], *arguments: Any) -> Any:
+        return self._connection.run_locked(do, *arguments)
 
     def flush(self, deadline: float | None = None) -> None:
         self._world.call(partial(self._connection.flush, deadline))

@@ -72,7 +72,9 @@ from unisono.engine.client.receive_buffer import ReceiveBuffer
 BLOCKING_REQUESTS: Final = frozenset((Lock, Get, Send))
 """Request types that may block in the daemon, and that can be cancelled there."""
 _RELEASE_REQUESTS: Final = (Close, Unlock, Unsubscribe)
+_ANNOUNCING_RESULTS: Final = frozenset((Locked, GroupMembers, Received))
 _REPEATABLE_NOTICES: Final = (MessageArrived, QuorumChanged, Renewed)
+_FRAME_BYTES_MAX: Final = HEADER.size + AIS_REQUEST_BYTES_MAX
 _UNCONFIRMED_MAX: Final = AIS_REQUESTS_PER_CONNECTION_MAX // 2
 _FATAL_ERRORS: Final = (
     CsError.ACCESS, CsError.SECURITY, CsError.VERSION, CsError.NO_RESOURCES, CsError.MESSAGE_ERROR,
@@ -243,20 +245,22 @@ class Core:
 
         The number is also added to `numbers`, where a signal handler's exception cannot lose it.
         """
-        self.check()
-        if self._deferred and type(request) is Close:
+        if self.lost is not None:
+            raise self.lost
+        kind = type(request)
+        if self._deferred and kind is Close:
             self._send_deferred()
         if not self._pending:
             self._confirm()
         number = self._last_number + 1
-        translated = self.handles.to_daemon(request)
-        frame = encode_frame(FrameKind.REQUEST, translated, number)  # may raise, so do it first
+        frame = encode_frame(FrameKind.REQUEST, self.handles.to_daemon(request), number)
         # The daemon would close the connection, and the session would lose its locks.
-        if (size := len(frame) - HEADER.size) > AIS_REQUEST_BYTES_MAX:
+        if len(frame) > _FRAME_BYTES_MAX:
+            size = len(frame) - HEADER.size
             text = f"request too large: {size} bytes (maximum {AIS_REQUEST_BYTES_MAX})"
-            refusal = check_record(type(request), frame[HEADER.size + 2 :])
+            refusal = check_record(kind, frame[HEADER.size + 2 :])
             raise decode_response(refusal or Response(CsError.TOO_BIG, text.encode()))
-        if type(request) is Lock:
+        if kind is Lock:
             self.keeper.on_request(number)
         # No call separates these, or a signal handler could cause two requests with one number.
         self._output += frame
@@ -264,7 +268,7 @@ class Core:
         self._pending[number] = request
         if numbers is not None:
             numbers += (number,)
-        if isinstance(request, Close):
+        if kind is Close:
             self.handles.discard(request[0])
         return number
 
@@ -273,7 +277,10 @@ class Core:
         return number in self._responses
 
     def pop_response(self, number: int) -> Any:
-        """Remove and return a request's result or `Refusal`, or None if it has not arrived."""
+        """Remove and return a request's result or `Refusal`, or None if it has not arrived.
+
+        This is one atomic operation, so the caller need not wait for the thread that is reading.
+        """
         return self._responses.pop(number, (None, None))[1]
 
     def abandon(self, number: int) -> None:
@@ -553,7 +560,8 @@ class Core:
                 self.defer_release(request)
             self._undo(request, result)
             return
-        if self.catch_all is None:  # notifications may arrive before the caller has the handle
+        # Notifications may arrive before the caller has the handle.
+        if type(result) in _ANNOUNCING_RESULTS and self.catch_all is None:
             match result:
                 case Locked(key) | GroupMembers(key) if key:
                     self.register(key)

@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterable, Iterator
 from enum import IntEnum
 from functools import partial
 from struct import Struct
+from struct import error as StructError
 from typing import Any, Final, NamedTuple
 
 from unisono._base.errors import WireError
@@ -130,6 +131,7 @@ _DECODERS: Final[dict[int, Callable[[bytes], Any]]] = {
 }
 """The decoder of each frame type whose body is not a message."""
 _KINDS: Final = frozenset(FrameKind)
+_BODILESS: Final = frozenset((FrameKind.CONFIRMED, FrameKind.RENEW))
 
 
 def encode_frame(kind: FrameKind, value: Any = None, sequence: int = 0) -> bytes:
@@ -160,9 +162,10 @@ def decode_frame(data: memoryview) -> Frame:
     Raises:
         WireError: If the header is truncated or its reserved bytes are not zero.
     """
-    if len(data) < HEADER.size:
+    try:
+        _, kind, reserved, sequence = HEADER.unpack_from(data)
+    except StructError:
         raise WireError(f"invalid frame length {len(data)}: expected at least {HEADER.size} bytes")
-    _, kind, reserved, sequence = HEADER.unpack_from(data)
     if reserved != _ZEROS:
         raise WireError(f"reserved header bytes must be zero, got {reserved.hex()}")
     return Frame(kind, sequence, data[HEADER.size :].tobytes())
@@ -174,7 +177,7 @@ def decode_body(frame: Frame) -> Any:
     Raises:
         WireError: If the body is malformed.
     """
-    if frame.kind in (FrameKind.CONFIRMED, FrameKind.RENEW):
+    if frame.kind in _BODILESS:
         if frame.body:
             name = FrameKind(frame.kind).name
             raise WireError(f"{name} frame has a body of {len(frame.body)} bytes: expected none")

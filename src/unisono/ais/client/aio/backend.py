@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import ContextVar
 from math import inf
 from pathlib import Path
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar, TypeVarTuple
 
 from unisono._base.errors import ClusterTimeout
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
@@ -33,6 +33,7 @@ __all__ = ["Call", "Connection", "Mutex", "current_owner", "now", "open_connecti
 Mutex = asyncio.Lock
 _TIMER_SECONDS_MIN: Final = 0.001
 _T = TypeVar("_T")
+_Ts = TypeVarTuple("_Ts")
 R = TypeVar("R")
 Call: TypeAlias = Coroutine[Any, Any, R]
 
@@ -69,9 +70,9 @@ class Connection(SocketDriver[Core]):
         clock = asyncio.get_running_loop().time if opener.get() else lease_host.get().clock
         super().__init__(WatchedSocket(stream), Core(clock))
 
-    def run_locked(self, operation: Callable[[], _T]) -> _T:
+    def run_locked(self, operation: Callable[[*_Ts], _T], *arguments: *_Ts) -> _T:
         """Call `operation`, which may modify the core, and schedule any output that it produces."""
-        result = operation()
+        result = operation(*arguments)
         if not self._is_send_scheduled and self.core.unsent_bytes:
             self._is_send_scheduled = True
             self._waiters.loop.call_soon(self._send)

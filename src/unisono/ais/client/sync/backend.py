@@ -202,7 +202,8 @@ class Connection(SocketDriver[Core]):
         token = object()
         try:
             self.run_locked(self._begin_wait, token, seen, _remaining(deadline), events)()
-            self.run_locked(self._end_wait, token)
+            if token in self._pollers or token in self._followers:  # `_notify` dismisses followers
+                self.run_locked(self._end_wait, token)
         except BaseException:
             with self._mutex:
                 self._leave(token)

@@ -84,12 +84,12 @@ class Checkpoint(NamedObject):
         Raises:
             Refusal: If the checkpoint is read-only or one of its size limits would be exceeded.
         """
-        section, expiration = encoded(key), max(time_after(expires), KEEP + 1)
-        core = self._link.connection.core
+        section, core = encoded(key), self._link.connection.core
         # Overwrites that travel together are executed as one series, which is cheaper than `Put`.
         joins_series = expires is None and self._overwrites and core.has_pending_requests
         if joins_series and self._overwrite(section, data, None):
             return
+        expiration = max(time_after(expires), KEEP + 1)
         if core.may_use_level_6:
             request = Put(self._open_handle, section, KEEP if expires is None else expiration, data)
             try:

@@ -69,7 +69,8 @@ class Link:
     @property
     def connection(self) -> Connection:
         """The current connection, which is replaced on each reconnection."""
-        forks.check()
+        if not forks.IS_CHECKED[0]:
+            forks.check()
         if self._connection is None:
             raise UsageError(
                 "the session is not open: use `with ais.blocking.connect() as session`"
@@ -103,13 +104,13 @@ class Link:
         with nullcontext() if type(request) in BLOCKING_REQUESTS else connection.request_slots:
             numbers: list[int] = []
             try:
-                number = connection.run_locked(lambda: core.send_request(request, numbers))
+                number = connection.run_locked(core.send_request, request, numbers)
                 connection.flush(deadline)
                 connection.wait_for_response(number, deadline)
-                return number, connection.run_locked(lambda: core.pop_response(number))
+                return number, core.pop_response(number)
             except BaseException as error:
                 if numbers:
-                    connection.run_locked(lambda: core.abandon(numbers[0]))
+                    connection.run_locked(core.abandon, numbers[0])
                 elif isinstance(error, ConnectionLost):
                     return 0, None
                 raise
@@ -157,7 +158,7 @@ class Link:
         except Refusal as error:
             if error.code is not CsError.TRY_AGAIN:
                 raise
-            connection.run_locked(lambda: core.defer_release(request))
+            connection.run_locked(core.defer_release, request)
 
     def find_loss(self) -> ClusterError | None:
         """Return the reason why the locks may have been lost by now, or None."""
@@ -179,7 +180,7 @@ class Link:
         """Execute a request exactly once and return its result, reconnecting if necessary."""
         while True:
             connection = self.connection
-            if connection.core.lost is None and connection.core.has_locks:
+            if connection.core.has_locks and connection.core.lost is None:
                 connection.run_locked(connection.core.check_locks)
             number, result = self._send(connection, request, deadline)
             if result is not None:
