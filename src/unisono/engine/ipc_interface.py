@@ -51,8 +51,8 @@ class ClientRequest:
 
     client: ClientId
     message: memoryview
-    has_more: bool = False
-    """Whether further requests of this client are known to be waiting, which may share a packet."""
+    may_go_alone: bool = True
+    """False for a control service, and if further requests are waiting that may share a packet."""
 
 
 @event

@@ -169,7 +169,7 @@ class NodeDriver:
         try:
             now = self._clock()
             core = self._core
-            if type(request) is ClientRequest and not (request.has_more or self._is_batch_open):
+            if type(request) is ClientRequest and request.may_go_alone and not self._is_batch_open:
                 is_busy = self._is_running or self._is_scheduled
                 is_idle = not is_busy and now - self._sent_ns > BATCHING_IDLE_NS
                 if is_idle and (

@@ -23,6 +23,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from operator import itemgetter
 from pathlib import Path
+from struct import error as StructError
 from typing import ClassVar, Final, Protocol
 
 from unisono._base.errors import CsError, WireError
@@ -318,13 +319,14 @@ class QbConnection(SocketConnection):
     def submit(self, message: memoryview, *, has_more: bool = False) -> None:
         """Validate a request's header and submit it, or drop the client if it is invalid."""
         length = len(message)
-        if length < qb.REQUEST_HEADER.size:
+        try:
+            message_id, size = qb.REQUEST_HEADER.unpack_from(message)
+        except StructError:
             self.fail(
                 LogEvent.CLIENT_MALFORMED,
                 f"request too short: {length} bytes (minimum {qb.REQUEST_HEADER.size})",
             )
             return
-        message_id, size = qb.REQUEST_HEADER.unpack_from(message)
         if size != length:
             if not qb.REQUEST_HEADER.size <= size < length:
                 self.fail(
@@ -339,7 +341,8 @@ class QbConnection(SocketConnection):
         if self.zero_copy is not None and message_id in _ZERO_COPY_REQUESTS:
             self._serve_zero_copy(self.zero_copy, message_id, message)
             return
-        self.owner.handler.submit(ClientRequest(self.client, message, has_more))
+        may_go_alone = not has_more and self.owner.service not in CONTROL_SERVICES
+        self.owner.handler.submit(ClientRequest(self.client, message, may_go_alone))
 
     def _serve_zero_copy(
         self, buffers: ZeroCopyBuffers, message_id: int, message: memoryview

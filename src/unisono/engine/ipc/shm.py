@@ -182,9 +182,9 @@ class ShmConnection(QbConnection):
         try:
             while (pending or self._announced) and self.may_serve():
                 if not pending:
-                    self._cap_announced()
-                    if not self._announced:
-                        break
+                    if (committed := self._requests.committed) < self._announced:
+                        self._cap_announced(committed)
+                        continue
                     is_clocked = self.output_bytes > CLOCKED_BACKLOG_BYTES
                     if is_clocked and self._credit_bytes <= 0:
                         self._wait_for_refill()
@@ -219,16 +219,11 @@ class ShmConnection(QbConnection):
             self._refill_deadline = None
             self.owner.loop.call_soon(self._serve)
 
-    def _cap_announced(self) -> None:
-        """Cap the announced count at the number of requests in the ring, logging any excess."""
-        committed = self._requests.committed
-        if committed < self._announced:
-            self.owner.on_log(
-                LogEvent.CLIENT_MISCOUNTED,
-                self,
-                f"announced {self._announced} requests but wrote {committed}",
-            )
-            self._announced = committed
+    def _cap_announced(self, committed: int) -> None:
+        """Cap the announced count at the number of requests in the ring, and log the excess."""
+        text = f"announced {self._announced} requests but wrote {committed}"
+        self.owner.on_log(LogEvent.CLIENT_MISCOUNTED, self, text)
+        self._announced = committed
 
     def _send_wakeups(self) -> None:
         """Send one wake-up byte per committed event, deferring any that the stream cannot take."""

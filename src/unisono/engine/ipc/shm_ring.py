@@ -16,7 +16,7 @@ import ctypes
 import mmap
 import os
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from errno import EAGAIN, EINTR, ETIMEDOUT
 from itertools import starmap
 from typing import Final, TypeAlias
@@ -88,7 +88,7 @@ class Ring:
         raw = os.pread(self.header_fd, 4, offset)
         if len(raw) != 4:
             raise RingBroken("ring header file is truncated")
-        return int(WORD.unpack(raw)[0])
+        return int.from_bytes(raw, "little")
 
     def _store(self, offset: int, value: int) -> None:
         try:
@@ -189,6 +189,7 @@ class Consumer:
         self._ring = ring
         self._read = 0
         self._chunk_bytes = 0
+        """The mean size of the last chunks, from which the size of the next read is estimated."""
 
     @property
     def committed(self) -> int:
@@ -211,47 +212,37 @@ class Consumer:
 
     def _find(self, count: int) -> tuple[list[memoryview], int]:
         """Return between one and `count` chunks, and the number of ring bytes that they occupy."""
-        window = self._window(self._estimate_read_size(count))
-        chunks, offset_in_window = self._parse(window, count)
-        if not chunks:
-            length = self._chunk_length(window)
-            window = self._window(CHUNK_HEADER.size + length)
-            chunks, offset_in_window = self._parse(window, 1)
-            if not chunks:
+        window = self._window(min(_PAGE_BYTES + count * self._chunk_bytes, WINDOW_BYTES))
+        found = self._parse(window, count)
+        if not found[0]:
+            found = self._parse(self._window(CHUNK_HEADER.size + self._chunk_length(window)), 1)
+            if not found[0]:
                 raise RingBroken("ring data file is truncated")
-        return chunks, offset_in_window
+        return found
 
     def _parse(self, window: bytes, count: int) -> tuple[list[memoryview], int]:
         """Return up to `count` complete chunks from `window`, and the offset of the next chunk."""
         chunks: list[memoryview] = []
-        view = memoryview(window)
-        offset_in_window = 0
-        end = len(window) - CHUNK_HEADER.size
+        view, size, offset = memoryview(window), len(window), 0
         longest = self._ring.message_bytes_max
-        unpack = CHUNK_HEADER.unpack_from
-        while offset_in_window <= end and count:
-            length, magic = unpack(window, offset_in_window)
+        while count and (start := offset + 8) <= size:
+            length, magic = CHUNK_HEADER.unpack_from(window, offset)
             if magic != CHUNK_COMMITTED or length > longest:
                 raise RingBroken(
                     f"invalid chunk with length {length} and magic {magic:#x}: expected at "
                     f"most {longest} bytes and magic {CHUNK_COMMITTED:#x}"
                 )
-            start = offset_in_window + 8
-            if start + length > len(window):
+            if (end := start + length) > size:
                 break
-            chunks.append(view[start : start + length])
-            offset_in_window = start + (length + 3 & ~3)
+            chunks.append(view[start:end])
+            offset = end + 3 & ~3
             count -= 1
-        return chunks, offset_in_window
+        return chunks, offset
 
     def _chunk_length(self, window: bytes) -> int:
         if len(window) < CHUNK_HEADER.size:
             raise RingBroken("ring data file is truncated")
         return int(CHUNK_HEADER.unpack_from(window)[0])
-
-    def _estimate_read_size(self, count: int) -> int:
-        """Estimate how many bytes to read for `count` chunks, based on the previous ones."""
-        return min(_PAGE_BYTES + count * self._chunk_bytes, WINDOW_BYTES)
 
     def _window(self, length: int) -> bytes:
         """Read `length` bytes from the read index, wrapping around at the end of the file."""
@@ -270,18 +261,12 @@ class Consumer:
         The producer may read the index at any time, so every intermediate value must lie between
         the old and the new position.
         """
-        words, old = self._ring.words, self._read
-        new = old + steps
-        intact = True
-        if new >= self._ring.word_size:
-            new -= self._ring.word_size
-            intact = words.clear(READ_OFFSET)
-            old = 0
-        while intact and new > old:
-            step = min(new - old, ADD_MAX)
-            intact = words.add(READ_OFFSET, step)
-            old += step
-        if not intact:
+        ring, new = self._ring, self._read + steps
+        if new >= ring.word_size:
+            steps = new = new - ring.word_size
+            if not ring.words.clear(READ_OFFSET):
+                raise RingBroken("ring header file is truncated")
+        if not ring.words.add(READ_OFFSET, steps):
             raise RingBroken("ring header file is truncated")
         self._read = new
 
@@ -349,11 +334,8 @@ class Producer:
         self._write = (self._write + words) % ring.word_size
         self._free -= words
         self._publish()
-        while count:
-            step = min(count, ADD_MAX)
-            if not ring.words.add(SEMAPHORE_OFFSET, step, step):
-                raise RingBroken("ring header file is truncated")
-            count -= step
+        if not ring.words.add(SEMAPHORE_OFFSET, count, count):
+            raise RingBroken("ring header file is truncated")
 
     def _publish(self) -> None:
         """Publish the write index. A torn write is harmless, as readers rely on the semaphore."""
@@ -400,9 +382,10 @@ _NONE: Final = ctypes.c_long(0)
 _OP_SET: Final = 0 << 28
 _OP_ADD: Final = 1 << 28
 _libc: Final = ctypes.CDLL(None, use_errno=True)
-_syscall = ctypes.PyDLL(None).syscall
+_raw_syscall: Final = ctypes.PyDLL(None).syscall
+_raw_syscall.restype = ctypes.c_long
+_syscall: Final[Callable[..., int]] = _raw_syscall
 """These calls never block, so PyDLL avoids the cost of releasing the GIL."""
-_syscall.restype = ctypes.c_long
 # `argtypes` would slow every call. Without it, a plain integer is passed as 32 bits.
 _mmap = _libc.mmap
 _mmap.restype = ctypes.c_void_p
@@ -448,10 +431,17 @@ class SharedWords:
         self._words: dict[int, ctypes.c_long] = {}
 
     def add(self, offset: int, amount: int, wake: int = 0) -> bool:
-        """Atomically add `amount` (-2048..2047) to a word, then wake up to `wake` waiters."""
+        """Add `amount`, at least -2048, to a word, then wake up to `wake` waiters.
+
+        Up to `ADD_MAX` is added atomically, and more in steps of that size.
+        """
+        while amount > ADD_MAX:
+            if not self.add(offset, ADD_MAX):
+                return False
+            amount -= ADD_MAX
         word = self._words.get(offset) or self._word(offset)
         operation = _OP_ADD | (amount & 0xFFF) << 12
-        return bool(_syscall(_FUTEX, word, _WAKE_OP, wake, _NONE, word, operation) >= 0)
+        return _syscall(_FUTEX, word, _WAKE_OP, wake, _NONE, word, operation) >= 0
 
     def add_once(self, offset: int, amount: int, results: list[int]) -> None:
         """Add `amount`, wake that many waiters, and append the result (negative on failure).
@@ -467,12 +457,12 @@ class SharedWords:
     def clear(self, offset: int) -> bool:
         """Atomically set a word to 0."""
         word = self._word(offset)
-        return bool(_syscall(_FUTEX, word, _WAKE_OP, _NONE, _NONE, word, _OP_SET) >= 0)
+        return _syscall(_FUTEX, word, _WAKE_OP, _NONE, _NONE, word, _OP_SET) >= 0
 
     def equals(self, offset: int, value: int) -> bool:
         """Atomically test whether a word equals `value`, without waking any waiter."""
         word = self._word(offset)
-        return bool(_syscall(_FUTEX, word, _CMP_REQUEUE, _NONE, _NONE, word, value) >= 0)
+        return _syscall(_FUTEX, word, _CMP_REQUEUE, _NONE, _NONE, word, value) >= 0
 
     def _word(self, offset: int) -> ctypes.c_long:
         """Return the address of a word as a cached ctypes object."""
