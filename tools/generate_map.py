@@ -138,17 +138,21 @@ the message. Both use Corosync's own libcpg over shared memory, and the daemons 
 ### The early returns
 
 Each of these either does all the work of the steps that it skips, or changes nothing. The other
-node cannot tell whether one was taken.
+node cannot tell whether one was taken. The savings are bytecodes of CPython 3.11 for each 64-byte
+message, in all nodes together. A message costs their cores about 2,900 if one of three nodes sends
+and waits, and 5,000 if each of five does; `tests/engine/core/test_costs.py` limits these counts.
 
 * **Sending while the token is held here** skips the queue in steps 3 to 5. {engine/core.py
   NodeCore.relay} calls {engine/services/cpg.py Cpg.relay} and {engine/totem/token_visit.py
   TokenHold.try_send}, which uses the same `Ordering.sequence` and flow control. It needs an agreed
-  message that fits in one packet, empty queues and a ring without Corosync members.
+  message that fits in one packet, empty queues and a ring without Corosync members. It saves
+  1,400, or 1,700 for a Python client.
 * **Draining at once**, in {engine/totem/machine.py Totem.try_drain_all}, skips the checks of the
-  lease and of back-pressure while neither can have changed.
+  lease and of back-pressure while neither can have changed. It saves 450 to 500.
 * **A datagram that needs no fragmentation** skips the transport's list of effects in step 6, in
   {engine/net/ust/machine.py SecureTransport.try_fast_send} and {engine/net/ust/machine.py
-  SecureTransport.try_fast_receive}.
+  SecureTransport.try_fast_receive}, or their counterparts for knet. For each datagram, they save
+  the sender 200 and a receiver 450 to 600.
 
 ## One write
 

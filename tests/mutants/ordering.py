@@ -169,8 +169,8 @@ ORDERING: Final = (
         "A message that follows the highest one closes an earlier gap.",
         SortQueue,
         "add",
-        "if self.aru == self.high == (seq - 1)",
-        "if self.high == (seq - 1)",
+        "if self.aru == self.high == seq - 1",
+        "if self.high == seq - 1",
     ),
 )
 CARGO: Final = (

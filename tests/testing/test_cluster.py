@@ -479,15 +479,15 @@ def test_misuse_errors_show_the_correct_call(cluster: MakeCluster) -> None:
 def test_engine_bug_raises_property_broken(
     cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    true_deliver = Stream._deliver
+    true_deliver = Stream.on_batch
 
-    def forgetful(self: Stream, origin: Any, message: Any) -> None:
+    def forgetful(self: Stream, event: Any) -> None:
         if self.context.node_id != 2 or self.delivered != 3:
-            true_deliver(self, origin, message)
+            true_deliver(self, event)
         else:
             self.delivered += 1
 
-    monkeypatch.setattr(Stream, "_deliver", forgetful)
+    monkeypatch.setattr(Stream, "on_batch", forgetful)
     c = cluster(3)
 
     async def main() -> None:

@@ -315,13 +315,20 @@ RING_ENCODERS: dict[type, Callable[[Any], bytes]] = {
 }
 
 
+def with_unused_fields(message: dict[str, Any]) -> dict[str, Any]:
+    """Add the fields of an mcast that the decoder skips, and that a recording must have as 0."""
+    if "cargo" in message:
+        return message | {"cargo": [*map(with_unused_fields, message["cargo"])]}
+    return message | {"node_id": 0, "target": 0} if "this_seqno" in message else message
+
+
 @recorded("capture-ring")
 def test_ring_packets_are_decoded_and_encoded_as_before(node: Node, facts: Any) -> None:
     assert {"Token", "Token-cargo", "Token-wide-cargo"} <= facts.keys()
     for name, meaning in facts.items():
         data = (node.directory / name).read_bytes()
         message = wire.decode(data)
-        assert captures.describe(message) == meaning, ADVICE
+        assert with_unused_fields(captures.describe(message)) == meaning, ADVICE
         assert RING_ENCODERS[type(message)](message) == data, ADVICE
 
 

@@ -97,6 +97,8 @@ _SERVICE_REQUESTS: Final = frozenset(
         Leave,
     )
 )
+_ORDERED_EFFECTS: Final = frozenset((SendAll, ConfigurationChanged, LeasesRefused))
+"""The ring's effects, besides deliveries, that concern the services or must follow theirs."""
 _RING_REQUESTS: Final = frozenset((Multicast, SyncFinished, Leave, Electorate, ReformRing))
 
 
@@ -226,7 +228,7 @@ class NodeCore:
         self._has_more_work = False
         self._has_lease: bool | None = True
         self._is_calm = False
-        """Whether no client or message is waiting, and no change of the lease is being handled."""
+        """Whether no client or message is waiting, and the services know that the lease holds."""
         self._poll_at: Nanos | None = None
         """When to poll the clients' output queues next."""
         self._polled_at = -SLOW_CLIENT_POLL_NS
@@ -287,8 +289,7 @@ class NodeCore:
         On success the message is ordered, and the next `drain` returns its local deliveries and
         then its multicast. Otherwise return False; the caller must then use `submit`.
         """
-        is_busy = self._has_service_work or self._has_ring_work or self._effects
-        if is_busy or not (self._is_calm and self._has_lease):
+        if self._has_service_work or self._has_ring_work or self._effects or not self._is_calm:
             return False
         effects = self._services.relay(client, message, self._ring.try_send, now)
         if effects is None:
@@ -344,14 +345,14 @@ class NodeCore:
         """Exchange events between the ring and the services, then return the pending effects."""
         if self._has_service_work:
             self._drain_services(now, is_last=True)
-        if self._has_ring_work and self._is_calm and self._has_lease:
+        if self._has_ring_work and self._is_calm:
             # Unless the services answer the ring, the lease and the back-pressure stay as they are.
             effects = self._ring.try_drain_all(now)
             self._has_ring_work = effects is None
             if effects:
                 self._dispatch_ring_effects(effects, now)
-            if self._has_service_work:
-                self._drain_services(now, is_last=True)
+                if self._has_service_work:
+                    self._drain_services(now, is_last=True)
         if self._has_ring_work or self._has_service_work:
             self._exchange_effects(now)
         if self.paused or not self._services.accepting:
@@ -419,6 +420,8 @@ class NodeCore:
                     pending += messages
                 self._services.receive(messages, now)
                 self._has_service_work = True
+            elif event_type not in _ORDERED_EFFECTS:
+                pending += run
             elif event_type is SendAll:
                 if self._has_service_work:  # deliver first, so that clients run while we send
                     self._drain_services(now)
@@ -426,12 +429,10 @@ class NodeCore:
             elif event_type is ConfigurationChanged:
                 for change in run:
                     self._install(change, now)
-            elif event_type is LeasesRefused:
+            else:
                 for refusal in run:
                     self._notify_services(refusal, now)
                     pending.append(refusal)
-            else:
-                pending += run
 
     def _install(self, change: ConfigurationChanged, now: Nanos) -> None:
         self._emit_if_observed(change)
@@ -582,7 +583,7 @@ class NodeCore:
         if self.paused or self._is_query_mode:
             self._update_query_mode(level)
         is_behind = self.paused or self._refused_in_sync or self.fair_queue.bytes_waiting
-        self._is_calm = not (is_behind or self._has_more_work)
+        self._is_calm = self._has_lease is True and not (is_behind or self._has_more_work)
 
     def _update_query_mode(self, level: float) -> None:
         """Keep answering queries during sync, unless messages are backed up."""

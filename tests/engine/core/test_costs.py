@@ -144,6 +144,8 @@ def count_bytecodes(nodes: int, senders: int) -> int:
 
 @pytest.mark.long
 @pytest.mark.skipif(sys.version_info >= (3, 12), reason="each version has its own bytecodes")
-@pytest.mark.parametrize(("senders", "bytecodes_max"), [(3, 4_850), (1, 3_760)])
-def test_bytecodes_per_message(senders: int, bytecodes_max: int) -> None:
-    assert 0 < count_bytecodes(3, senders) <= bytecodes_max
+@pytest.mark.parametrize(
+    ("nodes", "senders", "bytecodes_max"), [(3, 3, 4_690), (3, 1, 3_650), (5, 5, 5_870)]
+)
+def test_bytecodes_per_message(nodes: int, senders: int, bytecodes_max: int) -> None:
+    assert 0 < count_bytecodes(nodes, senders) <= bytecodes_max

@@ -239,7 +239,7 @@ SAMPLES: dict[str, tuple[bytes, Callable[[memoryview], object], object]] = {
     "batch": (
         extension.encode_batch(GROUP, 77, b"batch"),
         extension.decode_batch,
-        extension.Batch(GROUP, Pid(77), memoryview(b"batch")),
+        (GROUP, Pid(77), memoryview(b"batch")),
     ),
 }
 DECODERS = sorted({decode for _, decode, _ in SAMPLES.values()}, key=lambda f: f.__qualname__)
@@ -320,7 +320,7 @@ def test_config_version_message_size_matches_corosync(version: int, size: int) -
         lambda: sync.encode_service_build(RING, [0] * 129),
         lambda: cpg.encode_downlist(400, [1] * 385),
         lambda: cpg.encode_procjoin(b"n" * 129, 1, 1),
-        lambda: extension.batch_prefix(b"n" * 129, 1),
+        lambda: extension.encode_batch(b"n" * 129, 1, b""),
     ],
 )
 def test_encoders_reject_oversized_input(encode: Callable[[], bytes]) -> None:

@@ -286,32 +286,23 @@ class Cpg(Service):
         return effects
 
     def _on_send(self, client: CpgClient, message: memoryview) -> None:
-        # Hot path. As in Corosync, this request has no reply.
-        guarantee, payload = ipc.decode_mcast(message)
-        headers = client.headers
-        if headers is not None:
-            mcast = headers.header(len(payload)) + payload
-            multicast = Multicast(GROUP_SERVICES, mcast, _AGREED, client.client)
-            if guarantee == _SAFE:
-                multicast.guarantee = Guarantee.SAFE
-            self.context.effects.append(multicast)
-            if client.name in self.held.names:
-                self.held.hold(client)
+        """Send a message that could not join a run. As in Corosync, there is no reply."""
+        self._send(client, *ipc.decode_mcast(message))
 
     def _on_zc_send(self, client: CpgClient, message: memoryview) -> bytes:
         """Send a message from a zero-copy buffer. Unlike an ordinary send, this has a reply."""
-        guarantee, payload = ipc.decode_zc_send(message)
+        error = self._send(client, *ipc.decode_zc_send(message))
+        return encode_status(Response.MCAST, error)
+
+    def _send(self, client: CpgClient, guarantee: int, payload: memoryview) -> CsError:
         if client.headers is None:
-            return encode_status(Response.MCAST, CsError.NOT_EXIST)
-        is_safe = guarantee == _SAFE
-        self.context.multicast(
-            client.headers.header(len(payload)) + payload,
-            Guarantee.SAFE if is_safe else Guarantee.AGREED,
-            client.client,
-        )
+            return CsError.NOT_EXIST
+        mcast = client.headers.header(len(payload)) + payload
+        order = Guarantee.SAFE if guarantee == _SAFE else _AGREED
+        self.context.multicast(mcast, order, client.client)
         if client.name in self.held.names:
             self.held.hold(client)
-        return encode_status(Response.MCAST, CsError.OK)
+        return CsError.OK
 
     def _on_partial_send(self, client: CpgClient, message: memoryview) -> bytes:
         partial = ipc.decode_partial_mcast(message)
@@ -469,24 +460,26 @@ class Cpg(Service):
         """Deliver the multicasts in a run locally, and pass all else to `on_other`, in order."""
         events: list[tuple[Buffer, Buffer]] = []
         group: Group | None = None
-        routes = self.groups.routes
         for message in messages:
             data, route = message.payload, None
             if message.group == GROUP_SERVICES:
                 envelope = message.origin, len(data), data[:MCAST_BYTES].tobytes()
-                route = routes.get(envelope) or self.groups.find_route(envelope, data)
-            if group and (route is None or route[0] is not group):
+                route = self.groups.routes.get(envelope) or self.groups.find_route(envelope, data)
+                if route and route[0] is group:
+                    events.append((route[1], data[MCAST_BYTES:]))
+                    continue
+            if group:
                 self._notify_libcpg(group, events)
-                group, events = None, []
+                group = None
             if route is None:
                 on_other(message)
                 continue
             group, header, pid = route
-            events.append((header, data[MCAST_BYTES:]))
+            events = [(header, data[MCAST_BYTES:])]
             if group.stream:  # each message is a batch of its own
                 self._notify_libcpg(group, events)
                 self._deliver_to_stream(group, message.origin, pid, data[MCAST_BYTES:])
-                group, events = None, []
+                group = None
         if group:
             self._notify_libcpg(group, events)
 

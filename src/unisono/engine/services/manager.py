@@ -163,7 +163,6 @@ class ServiceManager:
         self._sync.change(change)
 
     def _dispatch(self, event: Delivered) -> None:
-        context = self._context
         try:
             group, payload = event.group, event.payload
             if group == _SERVICES:
@@ -175,16 +174,15 @@ class ServiceManager:
                     self._is_deadline_stale = True
                     self._sync.receive(event)
                 return
-            handler = self._messages.get(handler_id)
-            if handler is not None:
+            if handler := self._messages.get(handler_id):
                 if handler_id != extension.BATCH:
                     self._is_deadline_stale = True
                 handler(event)
             else:
                 header.message_id(payload)
-                context.on_log(LogEvent.SERVICE_MESSAGE_UNKNOWN, event.origin, handler_id)
+                self._context.on_log(LogEvent.SERVICE_MESSAGE_UNKNOWN, event.origin, handler_id)
         except _BAD_INPUT as error:
-            context.on_log(LogEvent.SERVICE_MESSAGE_MALFORMED, event.origin, 0, str(error))
+            self._context.on_log(LogEvent.SERVICE_MESSAGE_MALFORMED, event.origin, 0, str(error))
 
     def submit(self, request: Request, now: Nanos) -> SubmitResult:
         """Process a client's connection, request or disconnection, or a report from the daemon.

@@ -326,18 +326,28 @@ class Stream(Service):
 
     def on_batch(self, event: Delivered) -> None:
         """Deliver a batch locally, provided that it was ordered on an all-Unisono ring."""
-        message = extension.decode_batch(event.payload)
-        is_valid = event.ring == self.context.all_unisono_ring
-        if event.origin == self.context.node_id:
-            self._retire(message, is_valid)
-        if is_valid:
-            self._deliver(event.origin, message)
-        else:
-            self.context.on_log(LogEvent.BATCH_STALE, event.origin, message.pid)
+        name, pid, batch = extension.decode_batch(event.payload)
+        origin, context = event.origin, self.context
+        is_valid = event.ring == context.all_unisono_ring
+        if origin == context.node_id:
+            self._retire(name, pid, batch, is_valid=is_valid)
+        if not is_valid:
+            context.on_log(LogEvent.BATCH_STALE, origin, pid)
+            return
+        self.delivered += 1
+        group = self._cpg.groups.by_name.get(name)
+        if group is None or origin not in group.nodes:
+            context.on_log(LogEvent.SENDER_UNKNOWN, origin, pid)
+            return
+        if group.stream:
+            self._cpg.deliver_batch(group, origin, pid, batch)
+        if group.libcpg:
+            for payload in decode_batch(batch):
+                self._deliver_libcpg(group, origin, pid, payload)
 
-    def _retire(self, message: extension.Batch, is_valid: bool) -> None:
+    def _retire(self, name: bytes, pid: Pid, batch: memoryview, *, is_valid: bool) -> None:
         """Retire one of this node's batches, resending it as CPG messages if it is not valid."""
-        member = self._cpg.local(message.name, message.pid)
+        member = self._cpg.local(name, pid)
         if member is None or not member.batches:
             return
         guarantee = member.batches.popleft()
@@ -348,22 +358,9 @@ class Stream(Service):
             if not is_valid:
                 self.context.on_log(LogEvent.BATCH_RESENT, member.client)
                 headers = McastHeaders(member.name, member.pid, self.context.node_id)
-                self._send_cpg(member.client, headers, decode_batch(message.batch), guarantee)
+                self._send_cpg(member.client, headers, decode_batch(batch), guarantee)
         finally:
             self._cpg.batch_ordered(member)
-
-    def _deliver(self, origin: NodeId, message: extension.Batch) -> None:
-        self.delivered += 1
-        group = self._cpg.groups.by_name.get(message.name)
-        if group is None or origin not in group.nodes:
-            self.context.on_log(LogEvent.SENDER_UNKNOWN, origin, message.pid)
-            return
-        batch = message.batch
-        if group.stream:
-            self._cpg.deliver_batch(group, origin, message.pid, batch)
-        if group.libcpg:
-            for payload in decode_batch(batch):
-                self._deliver_libcpg(group, origin, message.pid, payload)
 
     def _deliver_libcpg(self, group: Group, origin: NodeId, pid: Pid, payload: memoryview) -> None:
         length = len(payload)

@@ -12,7 +12,7 @@ from collections import deque
 from enum import Enum, IntEnum, unique
 from typing import Final
 
-from unisono._base.ids import Nanos, NodeId
+from unisono._base.ids import NodeId
 from unisono.engine.config.settings import RingSettings
 from unisono.engine.totem.wire import RingMessage
 
@@ -131,11 +131,6 @@ class Timers:
 
     def __init__(self) -> None:
         self.deadlines: list[int] = [NEVER] * len(Timer)
-
-    def deadline(self) -> Nanos | None:
-        """Return the earliest deadline, or None if no timer is set."""
-        earliest = min(self.deadlines)
-        return None if earliest == NEVER else Nanos(earliest)
 
     def take_expired(self, now: int) -> Timer | None:
         """Clear and return the earliest timer that is due at `now`, or return None."""

@@ -28,7 +28,7 @@ from unisono.engine.ring_interface import (
     SubmitResult,
     SyncFinished,
 )
-from unisono.engine.totem.context import Context, Input, State, Timer
+from unisono.engine.totem.context import NEVER, Context, Input, State, Timer
 from unisono.engine.totem.delivery import Delivery
 from unisono.engine.totem.ring import Ring
 from unisono.engine.totem.sort_queue import SortQueue
@@ -217,7 +217,8 @@ class Totem:
             or self._ring.pause.is_flushing
         ):
             return Nanos(0)
-        return self._context.timers.deadline()
+        earliest = min(self._context.timers.deadlines)
+        return None if earliest == NEVER else Nanos(earliest)
 
     def drain(self, now: Nanos | None = None) -> list[object]:
         """Remove and return the next batch of effects, which is empty only if none remain.

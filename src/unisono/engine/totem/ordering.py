@@ -13,6 +13,7 @@ Corosync's exec/totemsrp.c.
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from operator import attrgetter
 from typing import Final
 
 from unisono._base.ids import (
@@ -63,6 +64,7 @@ WHOLE_ATTEMPTS_MAX: Final = 4
 """Requests for one frame after which the path is taken to be too narrow for it."""
 FLOW_SETTLED_VISITS: Final = 3
 """Number of idle visits after which other members' flow control shares must have drained."""
+_datagram: Final = attrgetter("datagram")
 
 
 class Ordering:
@@ -315,13 +317,11 @@ class Ordering:
         before the token. No later message overtakes the cargo, so it causes no gaps, and it never
         waits in a token that is held for acknowledgements.
         """
-        messages, size, successor = [], 0, self.successor
-        for message in (*token.cargo, *new):
-            if message.system_from != successor or successor == self._context.me:
-                messages.append(message)
-                size += len(message.datagram)
-                if message.guarantee == SAFE_WITH_ACKS:
-                    may_carry = False
+        successor = self.successor
+        messages = [each for each in token.cargo if each.system_from != successor] + new
+        size = sum(map(len, map(_datagram, messages)))
+        if new and new[-1].guarantee == SAFE_WITH_ACKS:  # only a visit's last packet asks for them
+            may_carry = False
         fits = size <= self.congestion.small_bytes or (
             self.all_unisono and self.congestion.allows_wide_token(size)
         )
@@ -427,11 +427,12 @@ class Ordering:
 
     def accept(self, messages: Sequence[Mcast], store: SortQueue) -> bool:
         """Store a run of received messages, and return True if any of them is new."""
-        high, count = store.high, 0
+        high, count = store.high, len(messages)
         for message in messages:
             if store.add(message):
-                count += 1
-            elif not store.fits(message.seq):
+                continue
+            count -= 1
+            if not store.fits(message.seq):
                 if seq_less(store.high, message.seq):
                     log = Log(LogEvent.MESSAGE_OUT_OF_WINDOW, message.system_from, message.seq)
                     self._effects.append(log)

@@ -37,7 +37,7 @@ class SortQueue:
 
     def fits(self, seq: int) -> bool:
         """Return True if `seq` is within the window that the store may hold."""
-        return 0 < (seq - self.released) & SEQ_MASK <= STORED_MESSAGES_MAX
+        return (seq - self.released - 1) & SEQ_MASK < STORED_MESSAGES_MAX
 
     def has_unsafe(self, token_seq: int) -> bool:
         """Return True if a safe message is unconfirmed, ignoring forged ones above `token_seq`."""
@@ -50,12 +50,12 @@ class SortQueue:
     def add(self, message: Mcast) -> bool:
         """Store `message`, or return False if it is a duplicate or outside the window."""
         seq, messages = message.seq, self.messages
-        if seq in messages or not 0 < (seq - self.released) & SEQ_MASK <= STORED_MESSAGES_MAX:
+        if seq in messages or (seq - self.released - 1) & SEQ_MASK >= STORED_MESSAGES_MAX:
             return False
         messages[seq] = message
         if message.guarantee and not message.encapsulated and seq_less(self.safe_high, seq):
             self.safe_high = seq
-        if self.aru == self.high == (seq - 1) & SEQ_MASK:  # there is no gap to look for
+        if self.aru == self.high == seq - 1:  # there is no gap to look for
             self.aru = self.high = seq
             return True
         if seq_less(self.high, seq):

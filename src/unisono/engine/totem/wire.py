@@ -48,6 +48,8 @@ LOADED: Final = 3
 _LOADED_TOKEN: Final = bytes((TYPE_TOKEN, LOADED))
 _LEAVE: Final = bytes((TYPE_JOIN, 0, 0, 0, 0, 0))
 _MCAST_START: Final = Struct("<HBB").pack(MAGIC, VERSION, TYPE_MCAST)
+_PLAIN_START: Final = _MCAST_START + bytes((PLAIN,))
+_ENCAPSULATED_START: Final = _MCAST_START + bytes((ENCAPSULATED,))
 _TOKEN_START: Final = Struct("<HBB").pack(MAGIC, VERSION, TYPE_TOKEN)
 CARGO_LENGTH_LAYOUT: Final = Struct("<H")
 _HEADER_FORMAT: Final = "<HBBBII"
@@ -60,8 +62,11 @@ TOKEN_LAYOUT: Final = Struct(_HEADER_FORMAT + "IIIIIQIIIi")
 assert TOKEN_LAYOUT.size == 57
 RTR_LAYOUT: Final = Struct("<IQI")
 assert RTR_LAYOUT.size == 16
-MCAST_LAYOUT: Final = Struct("<4sBII" + "IIIIQII")
-"""The first field is the magic number, the version and the type, which are compared at once."""
+MCAST_LAYOUT: Final = Struct("<5sI4x" + "IIIIQ4xI")
+"""The magic number, version, type and encapsulation form one field, which is compared at once.
+
+The header's target and the body's node_id are skipped. Every member leaves them at 0.
+"""
 assert MCAST_LAYOUT.size == 45
 MCAST_HEADER_BYTES: Final = MCAST_LAYOUT.size
 JOIN_LAYOUT: Final = Struct(_HEADER_FORMAT + "IIIQ")
@@ -126,8 +131,6 @@ class Mcast:
     encapsulated: bool
     datagram: Buffer
     complete: list[tuple[bytes, memoryview]] | None = None
-    node_id: int = 0
-    target: int = 0
 
 
 @event
@@ -282,33 +285,21 @@ def _truncated(datagram: Buffer, size: int, description: str) -> WireError:
 def decode_mcast(datagram: Buffer, ring: RingId) -> Mcast:
     """Decode an mcast as `decode` does, and raise `WireError` for any other message."""
     try:
-        (
-            start, encapsulated, origin, target, system_from, seq, this_seqno, rep, ring_seq,
-            node_id, guarantee,
-        ) = MCAST_LAYOUT.unpack_from(datagram)  # fmt: skip
+        start, origin, system_from, seq, this_seqno, rep, ring_seq, guarantee = (
+            MCAST_LAYOUT.unpack_from(datagram)
+        )
     except StructError:
         raise _truncated(datagram, MCAST_HEADER_BYTES, "mcast") from None
-    if start != _MCAST_START:
-        raise WireError(f"expected an mcast, got a header starting with {start.hex()}")
-    if encapsulated != PLAIN and encapsulated != ENCAPSULATED:
+    if (encapsulated := start != _PLAIN_START) and start != _ENCAPSULATED_START:
+        if not start.startswith(_MCAST_START):
+            raise WireError(f"expected an mcast, got a header starting with {start[:-1].hex()}")
         raise WireError(
-            f"invalid mcast encapsulation {encapsulated}: expected {ENCAPSULATED} or {PLAIN}"
+            f"invalid mcast encapsulation {start[-1]}: expected {ENCAPSULATED} or {PLAIN}"
         )
-    if ring_seq != ring.seq or rep != ring.rep:
+    is_foreign = (rep, ring_seq) != ring
+    if is_foreign:
         ring = RingId(rep, ring_seq)
-    return Mcast(
-        origin,
-        system_from,
-        seq,
-        this_seqno,
-        ring,
-        guarantee,
-        encapsulated == ENCAPSULATED,
-        datagram,
-        None,
-        node_id,
-        target,
-    )
+    return Mcast(origin, system_from, seq, this_seqno, ring, guarantee, encapsulated, datagram)
 
 
 def _decode_token(datagram: Buffer, ring: RingId) -> Token:
@@ -319,7 +310,8 @@ def _decode_token(datagram: Buffer, ring: RingId) -> Token:
         _, _, _, encapsulated, sender, target, seq, token_seq, aru, aru_addr, rep, ring_seq,
         backlog, fcc, retrans_flg, entries,
     ) = TOKEN_LAYOUT.unpack_from(datagram)  # fmt: skip
-    if ring_seq != ring.seq or rep != ring.rep:
+    is_foreign = (rep, ring_seq) != ring
+    if is_foreign:
         ring = RingId(rep, ring_seq)
     rtr = _decode_requests(datagram, entries) if entries else []
     end = TOKEN_LAYOUT.size + entries * RTR_LAYOUT.size
@@ -477,16 +469,13 @@ def encode_token(token: Token) -> bytes:
 def encode_mcast_header(message: Mcast) -> bytes:
     """Encode the 45-byte header of an mcast."""
     return MCAST_LAYOUT.pack(
-        _MCAST_START,
-        ENCAPSULATED if message.encapsulated else PLAIN,
+        _ENCAPSULATED_START if message.encapsulated else _PLAIN_START,
         message.origin,
-        message.target,
         message.system_from,
         message.seq,
         message.this_seqno,
         message.ring.rep,
         message.ring.seq,
-        message.node_id,
         message.guarantee,
     )
 
@@ -687,15 +676,22 @@ def encode_single_header(group: bytes, length: int) -> bytes:
 
 def decode_single(message: Mcast) -> Delivered | None:
     """Return the message in an mcast, or None unless the mcast has this form and is valid."""
-    size = len(datagram := message.datagram)
-    if size < _NAME_START or message.encapsulated:
+    view = memoryview(message.datagram)
+    try:
+        packet, length, groups, name_bytes = _SINGLE_LAYOUT.unpack_from(view, MCAST_HEADER_BYTES)
+    except StructError:
         return None
-    packet, length, groups, name_bytes = _SINGLE_LAYOUT.unpack_from(datagram, MCAST_HEADER_BYTES)
-    name_end = _NAME_START + name_bytes
-    if packet != _ONE_PART or groups != 1 or length != size - _PART_START or name_end > size:
-        return None
-    group, payload = bytes(datagram[_NAME_START:name_end]), memoryview(datagram)[name_end:]
-    return Delivered(message.origin, group, payload, message.ring, message.seq)
+    end = _NAME_START + name_bytes
+    if (
+        packet == _ONE_PART
+        and groups == 1
+        and end <= _PART_START + length == len(view)
+        and not message.encapsulated
+    ):
+        return Delivered(
+            message.origin, view[_NAME_START:end].tobytes(), view[end:], message.ring, message.seq
+        )
+    return None
 
 
 # -- Leases ----------------------------------------------------------------------------------------

@@ -270,6 +270,7 @@ ANSWER_BYTES_MAX: Final = STREAM_FRAME_BYTES_MAX - HEADER_BYTES - _ANSWER.size
 """Maximum size of the body of an ANSWER frame."""
 _BATCH_KIND: Final = int(Kind.BATCH)
 """`Kind.BATCH` as a plain int, because the enum comparison would dominate the fast path."""
+_SEND_KIND: Final = int(Kind.SEND)
 
 
 def describe_mismatch(peer: str, theirs: Announcement) -> str:
@@ -409,10 +410,8 @@ def split_send(frame: memoryview) -> memoryview | None:
     size = len(frame)
     if not _SINGLE_SEND.size <= size <= _SEND_BYTES_MAX:
         return None
-    length, kind, flags, reserved, count, end = _SINGLE_SEND.unpack_from(frame)
-    if kind != Kind.SEND or flags or reserved or length != size or count != 1:
-        return None
-    return frame[HEADER_BYTES:] if end == size - _SINGLE_SEND.size else None
+    expected = size, _SEND_KIND, 0, 0, 1, size - _SINGLE_SEND.size
+    return frame[HEADER_BYTES:] if _SINGLE_SEND.unpack_from(frame) == expected else None
 
 
 def decode_hello(frame: memoryview) -> Hello:
@@ -499,7 +498,7 @@ def batch_header(node_id: int, pid: int, batch_bytes: int, flags: int = 0) -> by
     length = _BATCH_FRAME.size + batch_bytes
     if length > STREAM_FRAME_BYTES_MAX:
         raise UsageError(f"frame too long: {length} bytes (maximum {STREAM_FRAME_BYTES_MAX})")
-    return _BATCH_FRAME.pack(length, Kind.BATCH, flags, 0, node_id, pid)
+    return _BATCH_FRAME.pack(length, _BATCH_KIND, flags, 0, node_id, pid)
 
 
 def encode_batch_frame(node_id: int, pid: int, batch: Buffer, flags: int = 0) -> bytes:

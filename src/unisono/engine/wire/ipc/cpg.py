@@ -132,6 +132,7 @@ _MCAST_BYTES_MAX: Final = IPC_MESSAGE_BYTES_MAX - _DELIVER.size + MCAST_HEADER_B
 _PARTIAL_BYTES_MAX: Final = IPC_MESSAGE_BYTES_MAX - _PARTIAL_DELIVER.size + _PARTIAL.size
 _MEMBERSHIP_BYTES: Final = _MEMBERSHIP.size + NODES_MAX * _MEMBER.size
 _OK: Final = 1
+_MCAST_ID: Final = int(Request.MCAST)
 _FIRST_FRAGMENT: Final = int(Fragment.FIRST)
 _LAST_FRAGMENT: Final = int(Fragment.LAST)
 
@@ -306,8 +307,9 @@ def agreed_payload(message: memoryview) -> memoryview | None:
     if not 40 <= length <= _MCAST_BYTES_MAX:
         return None
     request, size, guarantee, payload_bytes = _MCAST.unpack_from(message)
-    is_mcast = request == Request.MCAST and size == length == 40 + payload_bytes
-    return message[40:] if is_mcast and guarantee != GUARANTEE_SAFE else None
+    if request == _MCAST_ID and size == length == 40 + payload_bytes:
+        return message[40:] if guarantee != GUARANTEE_SAFE else None
+    return None
 
 
 def decode_zc_alloc(message: memoryview) -> tuple[int, bytes]:

@@ -6,6 +6,7 @@ do not contain the sender's node ID, because the ring reports it.
 
 from collections.abc import Collection
 from struct import Struct
+from struct import error as StructError
 from typing import Final
 
 from unisono._base.errors import UsageError, WireError
@@ -63,15 +64,6 @@ class Hello:
     announcement: Announcement = THIS_NODE
 
 
-@event
-class Batch:
-    """A batch that process `pid` sent to the group `name`. `batch` is an unvalidated view."""
-
-    name: bytes
-    pid: Pid
-    batch: memoryview
-
-
 def encode_hello(hello: Hello) -> bytes:
     rep, seq = hello.ring
     settings = hello.settings
@@ -81,19 +73,15 @@ def encode_hello(hello: Hello) -> bytes:
     return head + encode_announcement(hello.announcement)
 
 
-def batch_prefix(name: bytes, pid: int) -> bytes:
-    """Return the header and group name that precede a batch.
+def encode_batch(name: bytes, pid: int, batch: Buffer) -> bytes:
+    """Return a batch behind its header and its group's name.
 
     Raises:
         UsageError: If the name exceeds 128 bytes.
     """
     if len(name) > GROUP_NAME_BYTES_MAX:
         raise UsageError(f"group name too long: {len(name)} bytes (maximum {GROUP_NAME_BYTES_MAX})")
-    return _HEADER.pack(KIND_BATCH, VERSION, len(name), pid) + name
-
-
-def encode_batch(name: bytes, pid: int, batch: Buffer) -> bytes:
-    return batch_prefix(name, pid) + batch
+    return _HEADER.pack(KIND_BATCH, VERSION, len(name), pid) + name + batch
 
 
 def encode_keyring(body: Buffer) -> bytes:
@@ -141,18 +129,19 @@ def decode_hello(message: memoryview) -> Hello:
     return Hello(RingId(NodeId(rep), RingSeq(seq)), settings, theirs)
 
 
-def decode_batch(message: memoryview) -> Batch:
-    length = len(message)
-    if length < HEADER_BYTES:
-        raise WireError(f"batch message too short: {length} bytes (minimum {HEADER_BYTES})")
-    _, version, name_bytes, pid = _HEADER.unpack_from(message)
+def decode_batch(message: memoryview) -> tuple[bytes, Pid, memoryview]:
+    """Return the group's name, the sender and an unvalidated view of the batch."""
+    try:
+        _, version, name_bytes, pid = _HEADER.unpack_from(message)
+    except StructError:
+        raise WireError(f"batch message too short: {len(message)} bytes (minimum {HEADER_BYTES})")
     start = HEADER_BYTES + name_bytes
-    if version != VERSION or name_bytes > GROUP_NAME_BYTES_MAX or start > length:
+    if version != VERSION or name_bytes > GROUP_NAME_BYTES_MAX or start > len(message):
         raise WireError(
-            f"invalid header in batch message of {length} bytes: version {version}, name "
+            f"invalid header in batch message of {len(message)} bytes: version {version}, name "
             f"length {name_bytes}"
         )
-    return Batch(bytes(message[HEADER_BYTES:start]), Pid(pid), message[start:])
+    return message[HEADER_BYTES:start].tobytes(), pid, message[start:]
 
 
 def decode_body(message: memoryview) -> memoryview:
