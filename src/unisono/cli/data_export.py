@@ -14,7 +14,7 @@ from unisono.cli.pipes import is_pipe, open_output
 from unisono.cli.progress import progress_bar
 from unisono.store.commands import client_command
 from unisono.store.commands.data.common import parse_text
-from unisono.store.wire.export_files import File, NothingToExport
+from unisono.store.wire.export_files import NothingToExport
 
 NAME: Final = "data export"
 
@@ -80,7 +80,6 @@ def _export_files(options: argparse.Namespace) -> int:
 
 
 async def _export_store(options: argparse.Namespace, call: client_command.Call) -> int:
-    file: File
     call.limit.reschedule(None)  # each call has a deadline
     try:
         with open_output(options.output) as file, progress_bar("Exporting") as progress:

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 from math import ceil
 from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias
 
-from msgspec import Meta, Struct, ValidationError, convert
+from msgspec import Meta, Struct, ValidationError, convert, to_builtins
 
 from unisono._base.errors import ClusterError, UsageError
 from unisono.store import limits
@@ -179,13 +179,13 @@ class _JobLine(_Line, tag="Queue"):
         )
 
 
-class _DictLimits(Struct, forbid_unknown_fields=True):
+class _DictLimits(Struct, forbid_unknown_fields=True, omit_defaults=True):
     keys_max: Number | None = None
     bytes_max: Number | None = None
     evict: bool = False
 
 
-class _QueueLimits(Struct, forbid_unknown_fields=True):
+class _QueueLimits(Struct, forbid_unknown_fields=True, omit_defaults=True):
     jobs_max: Number | None = None
     bytes_max: Number | None = None
 
@@ -226,7 +226,7 @@ def read_batches(lines: Iterable[str]) -> Iterator[ImportBatch]:
         row_bytes = sum([len(each) for each in row[:2] if type(each) in (str, bytes)])
         is_full = size + row_bytes > limits.BATCH_BYTES * 2
         is_full |= len(batch.rows) == import_rows.ROWS_PER_BATCH_MAX or key in keys
-        if is_full or name != batch.name or kind != batch.kind:
+        if is_full or name != batch.name:
             yield from [batch] * bool(batch.rows)
             batch, size, keys = ImportBatch(name, kind, [], []), 0, set()
         batch.rows.append(row)
@@ -245,15 +245,17 @@ def _read_rows(lines: Iterable[str]) -> Iterator[tuple[int, str, Any, Any]]:
         try:
             if (fields := _parse(line)) is None:
                 continue
-            if "object" not in fields and ("format" in fields or fields == _END):
-                _check_header(fields)
-                begun, ended = begun + (fields != _END), ended + (fields == _END)
+            if fields in (_HEADER, _END):
+                begun, ended = begun + (fields == _HEADER), ended + (fields == _END)
                 continue
+            if "format" in fields and "object" not in fields:
+                advice = "use the release that wrote the file"
+                raise UsageError(f"expected {json.dumps(_HEADER)}: {advice}")
             record = convert(fields, _Settings if "limits" in fields else _Data, strict=False)
             name, kind = record.object, fields["type"]
             if kinds.setdefault(name, kind) != kind:
                 raise UsageError(f"an earlier line has {name!r} as a {kinds[name]}, not a {kind}")
-            row = _list_limits(record.limits) if "limits" in fields else record.to_row()
+            row = to_builtins(record.limits) if "limits" in fields else record.to_row()
         except (ValueError, ValidationError, UsageError, ClusterError) as error:
             raise UsageError(f"line {number}: {error}") from None
         if row is not None:
@@ -284,14 +286,3 @@ def _parse(line: str) -> dict[str, Any] | None:
     if type(fields) is not dict:
         raise UsageError("expected a JSON object; each line must be one whole record")
     return fields
-
-
-def _check_header(fields: dict[str, Any]) -> None:
-    if fields not in (_HEADER, _END):
-        raise UsageError(f"expected {json.dumps(_HEADER)}: use the release that wrote the file")
-
-
-def _list_limits(given: Struct) -> dict[str, Any]:
-    """Return limits as `dump` does, without those that are not set."""
-    values = {name: getattr(given, name) for name in given.__struct_fields__}
-    return {name: each for name, each in values.items() if each is not None and each is not False}

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from contextlib import AbstractAsyncContextManager
 from datetime import timedelta
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
 
 from msgspec import msgpack
@@ -399,20 +400,19 @@ class Admin:
         Raises:
             Unavailable: If there is no majority for that long.
         """
-        return await self._list_objects("", timeout, is_prefix=True)
+        pages = self._list_objects("", timeout, is_prefix=True)
+        return tuple([each async for page in pages for each in page])
 
     async def _list_objects(
         self, name: str, timeout: float | timedelta | None, *, is_prefix: bool
-    ) -> tuple[ObjectInfo, ...]:
+    ) -> AsyncIterator[list[ObjectInfo]]:
         from unisono.store.state.catalog import ObjectPage
 
-        found: list[ObjectInfo] = []
         start: bytes | None
         start = prefix = encode_name(name)
         while start is not None and (start.startswith(prefix) if is_prefix else start == prefix):
             rows, start = await self._call("objects", (start,), timeout, ObjectPage)
-            found += [x for x in rows if (x.name.startswith(name) if is_prefix else x.name == name)]
-        return tuple(found)
+            yield [x for x in rows if (x.name.startswith(name) if is_prefix else x.name == name)]
 
     async def export_objects(
         self,
@@ -446,9 +446,10 @@ class Admin:
         from unisono.store.wire.export_files import NothingToExport
 
         session, progress = self._route.session, guard_observer("progress", progress, 2)
-        if not (objects := await self._list_objects(name, session.timeout, is_prefix=prefix)):
+        list_objects = partial(self._list_objects, name, session.timeout, is_prefix=prefix)
+        if not (total := sum([sum(x.size for x in page) async for page in list_objects()])):
             raise NothingToExport(name, is_prefix=prefix)
-        return await export_objects(session, objects, file, progress)
+        return await export_objects(session, list_objects(), total, file, progress)
 
     async def import_objects(
         self,

@@ -9,7 +9,7 @@ With asyncio, several requests are in flight while a thread converts the next li
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import contextmanager
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
@@ -35,10 +35,11 @@ from unisono.store.wire.calls import (
 )
 from unisono.store.wire.export_files import ExportFile, File, ImportFile
 from unisono.store.wire.export_format import ImportBatch
-from unisono.store.wire.import_rows import DIFFERENT, NEW, POLICIES, SAME, split_value
+from unisono.store.wire.import_rows import DIFFERENT, NEW, POLICIES, SAME, select_rows, split_value
 
 if TYPE_CHECKING:
     from unisono.store.client.aio.session import Session
+    from unisono.store.state.catalog import ObjectInfo
 
 Progress: TypeAlias = Callable[[int, int], None]
 REQUESTS_IN_FLIGHT_MAX: Final = 16
@@ -57,30 +58,35 @@ def _cancel(*calls: Call[Any]) -> None:
 
 
 async def export_objects(
-    session: Session, objects: Sequence[tuple[str, str, int]], file: File, progress: Progress
+    session: Session,
+    objects: AsyncIterator[list[ObjectInfo]],
+    total: int,
+    file: File,
+    progress: Progress,
 ) -> int:
-    """Write the objects with these names, types and sizes, and return the number of records."""
+    """Write objects whose sizes add up to about `total`, and return the number of records."""
 
     def dump(name: str, kind: str, start: object = None) -> Call[DumpPage]:
         call: QueryType[tuple[object], DumpPage] = _CALLS[kind].dump
         return session.read(call, name, (start,))
 
-    target = await run_blocking(ExportFile, file)
-    firsts, pages = (dump(name, kind) for name, kind, _ in objects), deque[Call[DumpPage]]()
-    done, total = 0, sum(size for _, _, size in objects)
+    target, pages, done = await run_blocking(ExportFile, file), deque[Call[DumpPage]](), 0
     try:
-        for name, kind, size in objects:
-            pages += islice(firsts, REQUESTS_IN_FLIGHT_MAX - len(pages))
-            count, has_more = 0, True
-            while has_more:
-                rows, following, length, _ = page = await pages.popleft()
-                has_more = following is not None
-                if following is not None:
-                    pages.appendleft(dump(name, kind, following))
-                await run_blocking(target.write, name, kind, page)
-                count += len(rows)
-                progress(done + (size * count // max(length, count) if has_more else size), total)
-            done += size
+        async for listed in objects:
+            firsts = (dump(name, kind) for name, kind, _ in listed)
+            for name, kind, size in listed:
+                pages += islice(firsts, REQUESTS_IN_FLIGHT_MAX - len(pages))
+                count, has_more = 0, True
+                while has_more:
+                    rows, following, length, _ = page = await pages.popleft()
+                    has_more = following is not None
+                    if following is not None:
+                        pages.appendleft(dump(name, kind, following))
+                    await run_blocking(target.write, name, kind, page)
+                    count += len(rows)
+                    share = size * count // max(length, count) if has_more else size
+                    progress(min(done + share, total), total)
+                done += size
         await run_blocking(target.finish)
     finally:
         _cancel(*pages)  # only with an event loop
@@ -100,12 +106,12 @@ async def import_objects(
     source = await run_blocking(ImportFile, file)
     try:
         work = _Import(session, source, policy, progress)
-        report = await work.check()
+        report = await work.run(is_writing=False)
         if is_dry_run:
             return report
         if report.different and policy == "fail":
             raise ImportConflict(report)
-        return await work.write()
+        return await work.run(is_writing=True)
     finally:
         await run_blocking(source.close)
 
@@ -121,26 +127,20 @@ class _Import:
         self._queues: dict[str, QueueProgress] = {}
         self._pending: deque[tuple[ImportBatch, Tally, Call[bytes]]] = deque()
 
-    async def check(self) -> ImportReport:
-        await self._run_pass()
+    async def run(self, *, is_writing: bool) -> ImportReport:
+        """Make the next pass."""
+        self._is_writing, self._tally = is_writing, Tally()
+        for queue in self._queues.values():
+            queue.rewind()
+        await self._send_all()
         for name, queue in self._queues.items():
             if queue.is_ambiguous:
                 self._tally.counts[DIFFERENT] += 1
                 text = f"Queue {name!r} has part of another file, whose jobs may be added again"
                 self._tally.conflicts.append((queue.first_line, text))
-        return self._report()
-
-    async def write(self) -> ImportReport:
-        self._is_writing, self._tally = True, Tally()
-        for queue in self._queues.values():
-            queue.rewind()
-        await self._run_pass()
-        return self._report()
-
-    def _report(self) -> ImportReport:
         return summarize([self._tally, *(each.tally for each in self._queues.values())])
 
-    async def _run_pass(self) -> None:
+    async def _send_all(self) -> None:
         source = self._source
         await run_blocking(source.rewind)
         try:
@@ -182,10 +182,10 @@ class _Import:
         while len(self._pending) > remaining:
             batch, tally, call = self._pending.popleft()
             with self._locating(batch):
-                tally.add(batch, verdicts := await call)
-                self._check_unchanged(batch, verdicts)
+                self._count(batch, tally, await call)
 
-    def _check_unchanged(self, batch: ImportBatch, verdicts: bytes) -> None:
+    def _count(self, batch: ImportBatch, tally: Tally, verdicts: bytes) -> None:
+        tally.add(batch, verdicts)
         if self._is_writing and self._policy == "fail" and DIFFERENT in verdicts:
             raise UsageError(
                 f"line {batch.lines[verdicts.index(DIFFERENT)]} would overwrite what an earlier "
@@ -195,13 +195,11 @@ class _Import:
     async def _apply_limits(self, batch: ImportBatch) -> None:
         *_, current = await self._session.read(_CALLS[batch.kind].dump, batch.name, (None,))
         verdict = SAME if current == batch.limits else DIFFERENT if current else NEW
-        self._tally.add(batch, bytes([verdict]))
-        self._check_unchanged(batch, bytes([verdict]))
-        if self._is_writing and verdict != SAME and (not current or self._policy == "overwrite"):
-            handle: Any = (Dict if batch.kind == DictCalls.kind else Queue)(
-                self._session, batch.name
-            )
-            await handle.set_limits(**batch.limits or {})
+        self._count(batch, self._tally, verdicts := bytes([verdict]))
+        for limits in select_rows([batch.limits or {}], verdicts, self._policy):
+            if self._is_writing:
+                handle = Dict if batch.kind == DictCalls.kind else Queue
+                await handle(self._session, batch.name).set_limits(**limits)
 
     @contextmanager
     def _locating(self, batch: ImportBatch) -> Iterator[None]:

@@ -4,9 +4,10 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import AbstractContextManager
 from datetime import timedelta
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
 
 from msgspec import msgpack
@@ -397,20 +398,19 @@ class Admin:
         Raises:
             Unavailable: If there is no majority for that long.
         """
-        return self._list_objects("", timeout, is_prefix=True)
+        pages = self._list_objects("", timeout, is_prefix=True)
+        return tuple([each for page in pages for each in page])
 
     def _list_objects(
         self, name: str, timeout: float | timedelta | None, *, is_prefix: bool
-    ) -> tuple[ObjectInfo, ...]:
+    ) -> Iterator[list[ObjectInfo]]:
         from unisono.store.state.catalog import ObjectPage
 
-        found: list[ObjectInfo] = []
         start: bytes | None
         start = prefix = encode_name(name)
         while start is not None and (start.startswith(prefix) if is_prefix else start == prefix):
             rows, start = self._call("objects", (start,), timeout, ObjectPage)
-            found += [x for x in rows if (x.name.startswith(name) if is_prefix else x.name == name)]
-        return tuple(found)
+            yield [x for x in rows if (x.name.startswith(name) if is_prefix else x.name == name)]
 
     def export_objects(
         self,
@@ -444,9 +444,10 @@ class Admin:
         from unisono.store.wire.export_files import NothingToExport
 
         session, progress = self._route.session, guard_observer("progress", progress, 2)
-        if not (objects := self._list_objects(name, session.timeout, is_prefix=prefix)):
+        list_objects = partial(self._list_objects, name, session.timeout, is_prefix=prefix)
+        if not (total := sum([sum(x.size for x in page) for page in list_objects()])):
             raise NothingToExport(name, is_prefix=prefix)
-        return export_objects(session, objects, file, progress)
+        return export_objects(session, list_objects(), total, file, progress)
 
     def import_objects(
         self,

@@ -54,13 +54,8 @@ def print_record(**fields: Any) -> None:
 
 async def explain_absence(call: Call, kind: str, name: str) -> str:
     """Return a message if an object does not exist, which reads as empty, or else ""."""
-    from unisono.store.state.catalog import ObjectPage
-
-    client = call.client
-    page = await client.admin._call(
-        "objects", (name.encode(),), client._session.timeout, ObjectPage
-    )
-    if page.rows and page.rows[0].name == name:
+    pages = call.client.admin._list_objects(name, call.client._session.timeout, is_prefix=False)
+    if any([page async for page in pages]):
         return ""
     return f"there is no {kind} {name!r}; `unisono admin objects` lists those that exist"
 

@@ -138,13 +138,13 @@ def export_objects(
     progress, wanted = guard_observer("progress", progress, 2), name.encode()
     selects = methodcaller("startswith", wanted) if prefix else wanted.__eq__
     with closing(ExportFile(file)) as target, _open_catalog(path, progress) as catalog:
-        objects, done = catalog.objects, 0
+        objects, summary = catalog.objects, None
         for each in takewhile(selects, objects.names.starting_at(wanted)):
-            summary, done = catalog.summarize(each), done + 1
+            summary = catalog.summarize(each)
             for page in _dump(objects[each], objects.clock.clock_ms):
                 target.write(summary.name, summary.type_name, page)
                 progress(target.count, 0)
-        if not done:
+        if summary is None:
             raise NothingToExport(name, is_prefix=prefix)
         target.finish()
     return target.count
