@@ -23,6 +23,7 @@ from unisono.store.server.admin import paging
 from unisono.store.server.admin.offline import _dump
 from unisono.store.state import tables
 from unisono.store.state.catalog import Catalog
+from unisono.store.state.containers import containers
 
 ARCHIVES = sorted(GOLDEN.glob("*/store.tar.xz"))
 
@@ -124,11 +125,15 @@ def test_memory_does_not_follow_the_data(monkeypatch: pytest.MonkeyPatch, fill: 
 
 @pytest.mark.usefixtures("tiny")
 def test_a_full_disk_is_not_taken_for_a_failed_command() -> None:
-    with pytest.raises(StorageError, match=r"full.*TMPDIR"), paging.paging() as pager:  # noqa: PT012
-        log = Requests()
-        log.call(("put", "first", b"1"))
-        pager.execute("PRAGMA temp.max_page_count = 1")
-        log.call(*[("put", str(x), bytes(9_000), 1_000) for x in range(20)])
+    def fill() -> None:
+        with paging.paging() as pager:
+            log = Requests()
+            log.call(("put", "first", b"1"))
+            pager.execute("PRAGMA temp.max_page_count = 1")
+            log.call(*[("put", str(x), bytes(9_000), 1_000) for x in range(20)])
+
+    with pytest.raises(StorageError, match=r"full.*TMPDIR"):
+        fill()
 
 
 @pytest.mark.parametrize("archive", ARCHIVES, ids=lambda x: x.parent.name)
@@ -142,3 +147,6 @@ def test_the_files_of_each_release_are_exported(archive: Path, tmp_path: Path) -
         exports.append([x | {"ttl": "ttl" in x, "delay": "delay" in x} for x in records])
     assert exports[0] == exports[1] == exports[2]
     assert [x["value"] for x in exports[0] if x["type"] == "Counter"] == [5, 5]
+    seen, name = set[object](), "log/counter"
+    admin.read_object(tmp_path / "store", name, progress=lambda *_: seen.add(containers.get()))
+    assert seen == {containers.get()}, "a member that the callback calls would use the pager"

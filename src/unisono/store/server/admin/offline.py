@@ -3,6 +3,7 @@
 import os
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
+from contextvars import copy_context
 from dataclasses import dataclass
 from functools import partial
 from itertools import takewhile
@@ -108,8 +109,7 @@ def read_object(path: StrPath, name: str, *, progress: Progress | None = None) -
         StorageError: If the files are unreadable or damaged.
         UsageError: If there is no such object.
     """
-    progress = guard_observer("progress", progress, 2)
-    with _open_catalog(path, progress) as catalog:
+    with _open_catalog(path, _guard_outside_paging(progress)) as catalog:
         return catalog.export(name)
 
 
@@ -135,7 +135,7 @@ def export_objects(
         UsageError: If there is no such object, or `file` exists and is not an export.
         OSError: If `file` cannot be written.
     """
-    progress, wanted = guard_observer("progress", progress, 2), name.encode()
+    progress, wanted = _guard_outside_paging(progress), name.encode()
     selects = methodcaller("startswith", wanted) if prefix else wanted.__eq__
     with closing(ExportFile(file)) as target, _open_catalog(path, progress) as catalog:
         objects, summary = catalog.objects, None
@@ -159,6 +159,12 @@ def _dump(target: CatalogObject, store_clock_ms: int) -> Iterator[DumpPage]:
     yield (page := state.dump(clock_ms, None))
     while page[1] is not None:
         yield (page := state.dump(clock_ms, page[1]))
+
+
+def _guard_outside_paging(progress: Progress | None) -> Progress:
+    """Keep a callback that calls an embedded member from passing the pager on to its state."""
+    context, report = copy_context(), guard_observer("progress", progress, 2)
+    return lambda done, total: context.run(report, done, total)
 
 
 @contextmanager

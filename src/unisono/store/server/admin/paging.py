@@ -75,17 +75,17 @@ class Pager(Containers):
         while self.dropped:
             for number in self.dropped.pop():
                 self.values.delete((_BLOCK_OWNER, number))
-        blocks = _Blocks(self, array("Q"))
+        blocks = _PagedBlocks(self, array("Q"))
         blocks[:] = [first]
         return blocks
 
     def new_dict(self) -> Any:
         """Return a mapping of numbers or bytes to numbers or bytes."""
-        return _Dict(self, has_objects=False)
+        return _PagedDict(self, has_objects=False)
 
     def new_directory(self) -> Any:
         """Return a mapping of names to running objects."""
-        return _Dict(self, has_objects=True)
+        return _PagedDict(self, has_objects=True)
 
     def new_history(self) -> list[bytes]:
         """Return a list that stays empty, since nobody watches this state."""
@@ -183,7 +183,7 @@ class _Cache:
             self._pager.write(key, self._encode(value))
 
 
-class _Blocks:
+class _PagedBlocks:
     """As much of a list as the tables use."""
 
     __slots__ = ("_numbers", "_pager")
@@ -218,13 +218,13 @@ class _Blocks:
     def __reduce__(self) -> tuple[Any, ...]:
         """Hand the blocks over to the copy, so that they outlive this list."""
         numbers, self._numbers = self._numbers, array("Q")
-        return _Blocks, (self._pager, numbers)
+        return _PagedBlocks, (self._pager, numbers)
 
     def __del__(self) -> None:
         self._pager.dropped.append(self._numbers)  # this may interrupt any change of the cache
 
 
-class _Dict(MutableMapping[Any, Any]):
+class _PagedDict(MutableMapping[Any, Any]):
     """A mapping without None among its values."""
 
     def __init__(self, pager: Pager, *, has_objects: bool) -> None:
