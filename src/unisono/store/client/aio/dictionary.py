@@ -755,7 +755,7 @@ class KeyWatch(Generic[T]):
                 raise opening.error
             self._position = self._position or (opening.result, 0)
 
-    def __await__(self) -> Generator[object, None, Self]:
+    def __await__(self) -> Generator[Any, None, Self]:
         """Wait until the watch has started, so that it reports any client's later changes."""
         with suppress(Stopped):
             yield from self._start(stop=self._stop).__await__()

@@ -211,7 +211,7 @@ class Admin:
         groups: Iterable[str | int] = (),
         key_file: str | os.PathLike[str] | None = None,
         tls: SSLContext | None = None,
-    ) -> AbstractContextManager[object]:
+    ) -> AbstractContextManager[Any]:
         """Let an embedded member accept other clients for the duration of an `with` block.
 
         Clients, which `connect` creates, use this member's objects and locks without voting.

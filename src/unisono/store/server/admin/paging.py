@@ -70,7 +70,7 @@ class Pager(Containers):
         self.objects = _Cache(self, OBJECTS_CACHED_MAX, lambda _: 1, self._dump, self._load)
         self._shared: dict[int, object] = {}
 
-    def new_blocks(self, first: Any) -> Any:
+    def new_blocks(self, first: object) -> Any:
         """Return a list of blocks."""
         while self.dropped:
             for number in self.dropped.pop():
@@ -151,21 +151,21 @@ class _Cache:
         self,
         pager: Pager,
         size_max: int,
-        measure: Callable[[Any], int],
-        encode: Callable[[Any], bytes],
-        decode: Callable[[bytes], Any],
+        measure: Callable[[object], int],
+        encode: Callable[[object], bytes],
+        decode: Callable[[bytes], object],
     ) -> None:
-        self.items = OrderedDict[_Key, tuple[Any, int]]()
+        self.items = OrderedDict[_Key, tuple[object, int]]()
         self._pager, self._size, self._size_max = pager, 0, size_max
         self._measure, self._encode, self._decode = measure, encode, decode
 
-    def get(self, key: _Key) -> Any:
+    def get(self, key: _Key) -> object:
         if item := self.items.get(key):
             return self.put(key, item[0])
         data = self._pager.read(key)
         return data and self.put(key, self._decode(data))
 
-    def put(self, key: _Key, value: Any) -> Any:
+    def put(self, key: _Key, value: object) -> object:
         self._size -= self.items.pop(key, (None, 0))[1]
         self.shrink(self._size_max)
         self.items[key] = value, (size := self._measure(value))
@@ -194,7 +194,7 @@ class _PagedBlocks:
     def __len__(self) -> int:
         return len(self._numbers)
 
-    def __getitem__(self, index: int | slice) -> Any:
+    def __getitem__(self, index: int | slice) -> object:
         get = self._pager.values.get
         if isinstance(index, slice):
             return [get((_BLOCK_OWNER, number)) for number in self._numbers[index]]
@@ -215,7 +215,7 @@ class _PagedBlocks:
     def __delitem__(self, index: int) -> None:
         self._pager.values.delete((_BLOCK_OWNER, self._numbers.pop(index)))
 
-    def __reduce__(self) -> tuple[Any, ...]:
+    def __reduce__(self) -> tuple[object, ...]:
         """Hand the blocks over to the copy, so that they outlive this list."""
         numbers, self._numbers = self._numbers, array("Q")
         return _PagedBlocks, (self._pager, numbers)
@@ -224,7 +224,7 @@ class _PagedBlocks:
         self._pager.dropped.append(self._numbers)  # this may interrupt any change of the cache
 
 
-class _PagedDict(MutableMapping[Any, Any]):
+class _PagedDict(MutableMapping[int | bytes, object]):
     """A mapping without None among its values."""
 
     def __init__(self, pager: Pager, *, has_objects: bool) -> None:
@@ -238,20 +238,20 @@ class _PagedDict(MutableMapping[Any, Any]):
     def __len__(self) -> int:
         return self._count
 
-    def __getitem__(self, key: Any) -> Any:
+    def __getitem__(self, key: int | bytes) -> object:
         if not self._count or (value := self._cache.get((self._owner, key))) is None:
             raise KeyError(key)
         return value
 
-    def __setitem__(self, key: Any, value: Any) -> None:
+    def __setitem__(self, key: int | bytes, value: object) -> None:
         self._count += key not in self
         self._cache.put((self._owner, key), value)
 
-    def __delitem__(self, key: Any) -> None:
+    def __delitem__(self, key: int | bytes) -> None:
         self._count -= key in self
         self._cache.delete((self._owner, key))
 
-    def __iter__(self) -> Iterator[Any]:
+    def __iter__(self) -> Iterator[int | bytes]:
         self._cache.shrink(0)
         query, key = "SELECT min(key) FROM items WHERE owner = ? AND key > ?", -1
         while (key := self._pager.execute(query, self._owner, key)) is not None:
