@@ -277,3 +277,12 @@ async def test_named_lock_is_released_and_closed_in_one_entry(cluster: AisCluste
             async with session.lock("l"):
                 pass
         assert not replica(cluster, 1).state.locks.objects
+
+
+@simulated(nodes=3)
+async def test_rounds_of_overwrites_travel_as_one_series_each(cluster: AisCluster) -> None:
+    async with tables(cluster) as (mine, _):
+        for _ in range(2):
+            await fill(mine, 8)
+        with costing(cluster, requests=8, entries=1):
+            await fill(mine, 8)

@@ -51,6 +51,8 @@ class Checkpoint(NamedObject):
 
     _overwrites = False
     """Whether the last `Put` found its section."""
+    _was_busy = False
+    """Whether the last `set` began while another request was pending."""
 
     # -- mapping interface -------------------------------------------------------------------------
 
@@ -85,7 +87,9 @@ class Checkpoint(NamedObject):
         """
         section, core = encoded(key), self._link.connection.core
         # Overwrites that travel together are executed as one series, which is cheaper than `Put`.
-        joins_series = expires is None and self._overwrites and core.has_pending_requests
+        # The first of them finds nothing pending, so the previous call has to predict the others.
+        was_busy, self._was_busy = self._was_busy, core.has_pending_requests
+        joins_series = expires is None and self._overwrites and (was_busy or self._was_busy)
         if joins_series and await self._overwrite(section, data, None):
             return
         expiration = max(time_after(expires), KEEP + 1)
