@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -19,6 +20,7 @@ from unisono.ais.client.read_ahead import PAGE_SECONDS_MAX
 from unisono.ais.daemon import client_connection
 from unisono.ais.daemon.shared_state import SharedState
 from unisono.ais.limits import AIS_PARTS_MAX
+from unisono.ais.wire.ckpt import Overwrite
 from unisono.ais.wire.objects import END
 
 LARGE = ais.table(4 * MIB, sections=2 * AIS_PARTS_MAX, section_bytes=400 * KIB)
@@ -284,5 +286,7 @@ async def test_rounds_of_overwrites_travel_as_one_series_each(cluster: AisCluste
     async with tables(cluster) as (mine, _):
         for _ in range(2):
             await fill(mine, 8)
-        with costing(cluster, requests=8, entries=1):
+        core = mine._link.connection.core
+        with patch.object(core, "send_request", wraps=core.send_request) as send:
             await fill(mine, 8)
+        assert [type(call.args[0]) for call in send.call_args_list] == [Overwrite] * 8
