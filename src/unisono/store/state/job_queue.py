@@ -19,7 +19,7 @@ from collections.abc import Callable
 from functools import partial
 from heapq import nsmallest
 from itertools import chain, groupby, islice, takewhile
-from typing import Any, Final
+from typing import Final
 
 from unisono._base.errors import QuotaExceeded, UsageError
 from unisono.store import limits
@@ -77,7 +77,7 @@ def _find_common(deadlines: list[int | None]) -> int | None:
 
 def _begin_attempt(
     data: bytes, lease: int, is_running: bool, now: int
-) -> tuple[Callable[[int], bytes], bytes, tuple[int, str, *tuple[Any, ...]]]:
+) -> tuple[Callable[[int], bytes], bytes, tuple[int, str, *tuple[bool, ...]]]:
     """Prepare the next attempt of all jobs with one row, such as new ones with the same options.
 
     Return the result of `Row.prepare`, and the fields of a `JobRow` that follow the value.
@@ -342,7 +342,7 @@ class QueueState(JobTable):
     # -- exports and imports -----------------------------------------------------------------------
 
     @clock_query(QueueCalls.dump)
-    def dump(self, clock_ms: float, start: Any) -> DumpPage:
+    def dump(self, clock_ms: float, start: int | None) -> DumpPage:
         """Return the records of some jobs, by ID."""
         rows, following = self.list_page(clock_ms, start or 0, None)
         given = {"jobs_max": self._jobs_max, "bytes_max": self._bytes_max}

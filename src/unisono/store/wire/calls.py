@@ -9,7 +9,7 @@ The names and arguments of commands are stored in the log, so their layout is fi
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from enum import Enum, auto
 from typing import (
     Any,
@@ -103,7 +103,9 @@ KeyChanges: TypeAlias = tuple[
 """The required revisions, the values to put, the new expiries, and the keys to delete."""
 Deleted: TypeAlias = tuple[int, tuple[str, int] | None]
 """The number of keys, and the `start` and `until` of the next step if there has to be one."""
-DumpPage: TypeAlias = tuple[list[Any], Any, int, dict[str, Any]]
+DumpPage: TypeAlias = tuple[
+    Sequence[Sequence[object]], StoredKey | int | None, int, Mapping[str, object]
+]
 """Some rows for an export, the start of the next page or None, the number of all rows, and the
 arguments of `set_limits` that are in force. The first page starts at None."""
 Columns: TypeAlias = list[list[Any]]
@@ -153,7 +155,9 @@ class DictCalls:
     use: CommandType[tuple[dict[StoredKey, None]], None] = CommandType()
     expire: CommandType[tuple[StoredKey, int], bool] = CommandType()
 
-    dump: QueryType[tuple[Any], DumpPage] = QueryType(Need.READ, level=6, feature="an export")
+    dump: QueryType[tuple[StoredKey | None], DumpPage] = QueryType(
+        Need.READ, level=6, feature="an export"
+    )
     compare: QueryType[tuple[Columns], bytes] = QueryType(Need.READ, level=6, feature="an import")
     stage: CommandType[tuple[bytes], None] = CommandType(level=6)
     restore: CommandType[tuple[Columns, str], bytes] = CommandType(level=6)
@@ -171,7 +175,9 @@ class SetCalls:
     discard: CommandType[tuple[StoredKey], bool] = CommandType()
     clear: CommandType[tuple[()], None] = CommandType()
 
-    dump: QueryType[tuple[Any], DumpPage] = QueryType(Need.READ, level=6, feature="an export")
+    dump: QueryType[tuple[StoredKey | None], DumpPage] = QueryType(
+        Need.READ, level=6, feature="an export"
+    )
     compare: QueryType[tuple[Columns], bytes] = QueryType(Need.READ, level=6, feature="an import")
     restore: CommandType[tuple[Columns, str], bytes] = CommandType(level=6)
 
@@ -183,7 +189,7 @@ class CounterCalls:
     get: QueryType[tuple[()], int] = QueryType(Need.READ)
     add: CommandType[tuple[int], int] = CommandType()
 
-    dump: QueryType[tuple[Any], DumpPage] = QueryType(Need.READ, level=6, feature="an export")
+    dump: QueryType[tuple[None], DumpPage] = QueryType(Need.READ, level=6, feature="an export")
     compare: QueryType[tuple[Columns], bytes] = QueryType(Need.READ, level=6, feature="an import")
     restore: CommandType[tuple[Columns, str], bytes] = CommandType(level=6)
 
@@ -293,7 +299,9 @@ class QueueCalls:
     reschedule: CommandType[tuple[int, bytes, int | None], None] = CommandType(level=6)
     postpone: CommandType[tuple[int, bytes], None] = CommandType()
 
-    dump: QueryType[tuple[Any], DumpPage] = QueryType(Need.READ, level=6, feature="an export")
+    dump: QueryType[tuple[int | None], DumpPage] = QueryType(
+        Need.READ, level=6, feature="an export"
+    )
     compare: QueryType[tuple[Columns], bytes] = QueryType(Need.READ, level=6, feature="an import")
     imports: QueryType[tuple[()], tuple[bytes, int]] = QueryType(
         Need.READ, level=6, feature="an import"
