@@ -48,6 +48,9 @@ class Reader:
                 self._type(command.replace("\n> ", "\n"), output)
         elif name := re.search(r"Save this as `(.+?)`", text):
             (self._project / name[1]).write_text(code)
+        elif "at the start of `write_invoice`" in text:
+            worker, head = self._project / "worker.py", "def write_invoice(tx, job):\n"
+            worker.write_text(worker.read_text().replace(head, head + code))
         else:
             assert "above the line that creates `app`" in text
             app = self._project / "app.py"
