@@ -125,9 +125,10 @@ def test_jobs_keep_their_states(source: Cluster, target: Cluster) -> None:
         "delayed": ("delayed", 0, None),
     }
     for value, job in copies.items():
-        for name in "priority", "attempts", "created_at", "started_at":
+        for name in "priority", "attempts", "created_at", "started_at", "failed_at":
             assert getattr(job, name) == getattr(originals[value], name)
     assert (copies["dead"].error, copies["running"].interruptions) == ("OSError: down", 1)
+    assert copies["dead"].failed_at is not None
     assert copies["delayed"].remaining == pytest.approx(3600, abs=100)
     assert not target.open("q", Queue).put("again", key="a").is_new
 

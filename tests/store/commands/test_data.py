@@ -237,13 +237,15 @@ def test_jobs_are_listed_shown_taken_back_and_cancelled(run: Run, running: Membe
             shown["created_at"]
         )
         assert f"(pid {os.getpid()})\n" in run(f"jobs get work {stuck}")[1]
-        line = f'{waiting}\tdelayed\t0\t7\t-\t-\t-\t{{"b": 1}}\n'
+        line = f'{waiting}\tdelayed\t0\t7\t-\t-\t-\t-\t{{"b": 1}}\n'
         assert run("jobs list work --state delayed") == (0, line)
         assert run(f"jobs take-back work {waiting}") == (1, "")
         assert run(f"jobs take-back work {stuck} --json") == (0, '{"taken_back": true}\n')
         assert run("jobs cancel work --key 7") == (1, "")
         assert run("jobs cancel work --json-key 7") == (0, "")
-        assert json.loads(run("jobs list work --json")[1])["state"] == "ready"
+        listed = json.loads(run("jobs list work --json")[1])
+        assert (listed["state"], shown["failed_at"]) == ("ready", None)
+        assert listed["failed_at"] >= shown["started_at"]
     with pytest.raises(SystemExit, match="2"):
         run("jobs cancel work")
 

@@ -81,7 +81,7 @@ def _describe_job(*fields: Any) -> dict[str, Any]:
 
 _OPTIONAL_FIELDS: Final = (
     *("priority", "attempt", "interruptions", "crashes", "error", "successor"),
-    *("created_at", "due_at", "started_at"),
+    *("created_at", "due_at", "started_at", "failed_at"),
 )
 _DESCRIBERS: Final[dict[str, Any]] = {
     "Dict": _describe_key,
@@ -144,6 +144,7 @@ class _JobLine(_Line, tag="Queue"):
     created_at: Time = 0
     due_at: Time = 0
     started_at: Time = 0
+    failed_at: Time = 0
     holder: Any = None
     successor: int | None = None
 
@@ -176,6 +177,7 @@ class _JobLine(_Line, tag="Queue"):
             self.created_at,
             self.due_at,
             self.started_at,
+            self.failed_at,
         )
 
 

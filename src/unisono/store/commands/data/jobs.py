@@ -17,9 +17,13 @@ from unisono.store.wire.json_values import from_json
 NAME: Final = "data jobs"
 _FIELDS: Final = (
     *("id", "state", "key", "priority", "attempt", "attempts", "interruptions", "error"),
-    *("created_at", "due_at", "started_at", "remaining", "holder", "successor", "value"),
+    *("created_at", "due_at", "started_at", "failed_at"),
+    *("remaining", "holder", "successor", "value"),
 )
-_COLUMNS: Final = "id", "state", "attempt", "key", "started_at", "holder", "error", "value"
+_COLUMNS: Final = (
+    *("id", "state", "attempt", "key"),
+    *("started_at", "holder", "failed_at", "error", "value"),
+)
 
 
 def parser() -> CommandParser:
@@ -27,9 +31,10 @@ def parser() -> CommandParser:
     parser = CommandParser(
         NAME,
         "List the jobs of a replicated Queue, or act on the one with an ID or a key. `list` prints "
-        "a line for each, with its ID, state, attempt, key, start, holder, last error and value "
-        "separated by tabs. `get` prints all that is known about one. `cancel` deletes it, also "
-        "while it runs. `take-back` ends a running attempt as if its consumer had died.",
+        "a line for each, with its ID, state, attempt, key, start, holder, time of the last error, "
+        "that error and value separated by tabs. `get` prints all that is known about one. "
+        "`cancel` deletes it, also while it runs. `take-back` ends a running attempt as if its "
+        "consumer had died.",
         {
             **STATUSES,
             0: "the jobs were printed, or the job was cancelled or taken back",
