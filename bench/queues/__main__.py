@@ -141,7 +141,7 @@ def main() -> None:
     add_mode("--write-docs", action="store_true", help="save the figures, and update the manual")
     add_mode("--peers", nargs="*", choices=[*SYSTEMS][1:], default=[*SYSTEMS][1:])
     add("--only", default="", metavar="TEXT", help="repeat only the rows that contain this")
-    add("--seconds", type=float, default=0.6, help="how long a backlog should last")
+    add("--seconds", type=float, default=0.4, help="how long a backlog should last")
     add("--rounds", type=int, default=ROUNDS, help="number of rounds after the warm-up")
     add("--data", type=Path, default=DATA, help="parent of the data directories")
     add("--programs", type=Path, default=DOWNLOADS, help="download directory")

@@ -175,6 +175,7 @@ def test_outage_delays_a_stop_by_one_timeout(prefetch: int) -> None:
 
 @simulated
 async def test_prefetch_is_checked(lab: QueueCluster, jobs: Queue[Any]) -> None:
-    for prefetch in 0, 257, 2.0, None:
+    invalid: list[Any] = [0, 257, 2.0, None]
+    for prefetch in invalid:
         with pytest.raises(UsageError, match="prefetch"):
-            await jobs.consume(asyncio.sleep, prefetch=prefetch)  # type: ignore[arg-type]
+            await jobs.consume(lambda _: asyncio.sleep(0), prefetch=prefetch)
