@@ -5,7 +5,7 @@ from a backup. `read_batches` turns lines into the rows for an object's `restore
 """
 
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from math import ceil
 from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias
 
@@ -17,7 +17,13 @@ from unisono.store.wire import import_rows
 from unisono.store.wire.calls import DumpPage, JobHolder, JobRecord, JobState
 from unisono.store.wire.import_rows import Count, JobImport, KeyImport, Number, Time
 from unisono.store.wire.json_values import JSON_BYTES_MAX, add_tags, from_json
-from unisono.store.wire.keys import decode_key, decode_key_for_display, encode_key, validate_key
+from unisono.store.wire.keys import (
+    StoredKey,
+    decode_key,
+    decode_key_for_display,
+    encode_key,
+    validate_key,
+)
 from unisono.store.wire.messages import NAME_BYTES_MAX
 from unisono.store.wire.plain_values import encode_value
 from unisono.store.wire.values import decode_value
@@ -57,7 +63,7 @@ def describe_row(name: str, kind: str, key: Any, *, is_job_id: bool = False) -> 
     return f"{row} of {kind} {name!r}"
 
 
-def _describe_key(key: Any, value: bytes, ttl: float | None, lease: int) -> dict[str, Any]:
+def _describe_key(key: StoredKey, value: bytes, ttl: float | None, lease: int) -> dict[str, object]:
     record = {"key": add_tags(decode_key(key)), "value": add_tags(decode_value(value))}
     if ttl is not None:
         record["ttl"] = ceil(ttl * 1000) / 1000
@@ -66,7 +72,7 @@ def _describe_key(key: Any, value: bytes, ttl: float | None, lease: int) -> dict
     return record
 
 
-def _describe_job(*fields: Any) -> dict[str, Any]:
+def _describe_job(*fields: Any) -> dict[str, object]:
     job = JobRecord(*fields)
     record = {"id": job.id, "state": job.state, "value": add_tags(decode_value(job.value))}
     record |= {"attempts": job.attempts, "backoff": job.backoff_ms / 1000}
@@ -83,7 +89,7 @@ _OPTIONAL_FIELDS: Final = (
     *("priority", "attempt", "interruptions", "crashes", "error", "successor"),
     *("created_at", "due_at", "started_at", "failed_at"),
 )
-_DESCRIBERS: Final[dict[str, Any]] = {
+_DESCRIBERS: Final[dict[str, Callable[..., dict[str, object]]]] = {
     "Dict": _describe_key,
     "Set": lambda key: {"key": add_tags(decode_key(key))},
     "Counter": lambda value: {"value": add_tags(value)},
@@ -115,7 +121,7 @@ class _Key(_Line, tag="Dict"):
 class _Element(_Line, tag="Set"):
     key: Any
 
-    def to_row(self) -> tuple[Any]:
+    def to_row(self) -> tuple[StoredKey]:
         return (encode_key(self.key),)
 
 
@@ -271,7 +277,7 @@ def _read_rows(lines: Iterable[str]) -> Iterator[tuple[int, str, Any, Any]]:
         raise UsageError("the file has no records: check that the export has succeeded")
 
 
-def _parse(line: str) -> dict[str, Any] | None:
+def _parse(line: str) -> dict[str, object] | None:
     if len(line) > JSON_BYTES_MAX:
         raise UsageError(f"the line is too long (maximum {JSON_BYTES_MAX} characters)")
     if not (line := line.lstrip("\N{BYTE ORDER MARK}")).strip():  # also of a file that was appended
