@@ -34,6 +34,7 @@ from unisono._os.entropy import random_bytes
 from unisono._os.linux.control_server import OWNER, ControlServer, Response
 from unisono._os.linux.endpoint import Endpoint
 from unisono.replication.protocol.configuration import Reconfiguration, majority
+from unisono.replication.protocol.storage import LastInChunk
 from unisono.replication.status import StoreStatus, describe_cluster, find_slow_disks
 from unisono.replication.storage import maintenance
 from unisono.replication.storage.backup_file import encode_backup, save_backup
@@ -504,4 +505,7 @@ def _cut(pieces: Iterable[bytes]) -> Iterator[bytes]:
         while len(buffer) >= PART_BYTES:
             yield bytes(buffer[:PART_BYTES])
             del buffer[:PART_BYTES]
+        if buffer and type(piece) is LastInChunk:
+            yield bytes(buffer)
+            buffer.clear()
     yield bytes(buffer)

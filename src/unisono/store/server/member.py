@@ -38,6 +38,7 @@ from unisono.replication.host import Host
 from unisono.replication.interfaces import OrderedGroup, Store
 from unisono.replication.latency import LatencyMeter
 from unisono.replication.levels import LEVELS, NO_LEVEL
+from unisono.replication.pacing import call_in_slices
 from unisono.replication.protocol.client import CommitCallback
 from unisono.replication.protocol.log import LogEntry, ViewRecord
 from unisono.replication.protocol.settings import ReplicaSettings, Space
@@ -391,8 +392,7 @@ class Member:
                 self.expiry.on_reset()
                 self._loop.call_soon(self.client_expiry.review)  # the level may have risen
                 self._expel_revoked()
-                for topic in [*self.changes.topics]:
-                    self.changes.wake(topic)
+                call_in_slices(self.changes.wake, self.changes.topics)
         if heap.discarded and not self._is_freeing:
             self._free_memory()
 

@@ -209,6 +209,8 @@ class Catalog:
         self.malformed_operations = 0
         self._keys_touched = 0
         """The number of keys that the current entry has named or evicted."""
+        self._has_swept = False
+        """Whether it has removed holdings."""
         self._empty: dict[str, CatalogObject] = {}
         """An empty object of each type, for reads of names that do not exist."""
 
@@ -240,22 +242,22 @@ class Catalog:
         """Execute an operation. One that is malformed is counted and ignored."""
         used_bytes, self.leases.index = self.used_bytes, entry.index
         request = outcome = None
-        self._keys_touched = 0
+        self._keys_touched, self._has_swept = 0, False
         self._effects.clear()
-        may_sweep = False  # a tiny operation can remove thousands of holdings or timers
+        may_sweep = False  # a tiny operation can handle thousands of timers, or grant locks
         try:
             operation = decode_entry(entry.data)
             if isinstance(operation, ClientWrite):
                 request, outcome = operation, self._run_request(operation)
-                may_sweep = operation.kind == "leases" or _is_large_transaction(operation)
+                may_sweep = _is_large_transaction(operation)
             else:
                 self._maintain(entry, operation)
-                may_sweep = isinstance(operation, Tick | ConvertClocks | Expire | Evict)
+                may_sweep = isinstance(operation, Tick | ConvertClocks | Expire | EndDelay)
         except (DecodeError, UnicodeDecodeError, WireError):
             self.malformed_operations += 1
         growth = self.used_bytes - used_bytes
         is_small = -limits.FREED_BYTES_PER_TURN <= growth <= limits.ADDED_BYTES_PER_TURN
-        is_small &= self._keys_touched <= limits.NAMED_KEYS_PER_TURN
+        is_small &= self._keys_touched <= limits.NAMED_KEYS_PER_TURN and not self._has_swept
         return Applied(self._effects.copy(), request, outcome, may_sweep or not is_small)
 
     def _maintain(self, entry: LogEntry, operation: Maintenance) -> None:
@@ -278,7 +280,7 @@ class Catalog:
                     self._abandon(session, has_exited=True)
                 self._sweep(operation.time)
             case EndDelay(began_at, seconds):
-                self.locks.end_delay(began_at, seconds)
+                self.locks.end_delay(began_at, seconds, self.level)
             case Tick() if operation.name == STORE_CLOCK and self.objects.clock.is_active:
                 self._tick_store(entry, operation, ())
             case Tick():
@@ -313,17 +315,16 @@ class Catalog:
         """Execute a view record."""
         self._effects.clear()
         self.view_index = self.leases.index = index
-        token_base, self.leases.token_base = self.token_base, view.configuration.token_base
+        self.leases.token_base = view.configuration.token_base
         self.level = view.configuration.level
         self.objects.clock.is_active = self.level >= STORE_CLOCK_LEVEL
         self.participants = tuple(each.client for each in view.participants)
         self.locks.start_view(index, view)
         self.capacities.start_view(view)
         self._limit_tables()
-        for name in self.objects.running if token_base != self.token_base else ():
-            self.objects.follow_token_base(self.objects[name])
         if view.is_forced:
-            self._end_sessions()
+            self.leases.end_sessions()
+            self._sweep()
         return [*self._effects, ViewApplied()]
 
     # -- clients' requests -------------------------------------------------------------------------
@@ -685,19 +686,11 @@ class Catalog:
             self._effects.append(SessionAbandoned(lease, has_exited, self.describe_holdings(lease)))
         self.leases.end(lease)
 
-    def _end_sessions(self) -> None:
-        """Handle a view that may have lost entries, and with them writes and renewals."""
-        for lease in [*self.leases.live.values()]:
-            if lease.client:
-                self.leases.end(lease)
-            else:
-                self.leases.renew(lease)
-        self._sweep()
-
     def _sweep(self, time: int = 0) -> None:
         """Remove one step's worth of the holdings of ended leases, which take turns."""
         ending, allowance = self.leases.ending, limits.HOLDINGS_PER_STEP_MAX
         while ending and allowance > 0:
+            self._has_swept = True
             _, lease = ending.popitem(last=False)
             while lease.holdings and allowance > 0:
                 allowance -= _OBJECT_COST + self._release(lease, allowance, time)

@@ -1,5 +1,6 @@
 """The state machines of `Set` and `Counter`."""
 
+from collections.abc import Iterator
 from itertools import accumulate
 from typing import Any, Final
 
@@ -86,9 +87,9 @@ class SetState(ObjectState):
         """Add elements, and return as `compare` does."""
         return bytes(NEW if self.add(x) else SAME for (x,) in read_rows(columns, tuple[Any]))
 
-    def export(self) -> list[object]:
+    def export(self) -> Iterator[object]:
         """Return the elements as plain values. One that is malformed remains encoded."""
-        return [*map(decode_key_for_display, self._items)]
+        return map(decode_key_for_display, self._items)
 
     def measure(self) -> int:
         """Return the approximate memory of the elements."""

@@ -791,10 +791,12 @@ class DictState(ObjectState):
 
     def export(self) -> dict[object, object]:
         """Return the items as plain values. One that is malformed remains encoded."""
-        return {
-            decode_key_for_display(key): decode_for_display(record[_VALUE_START:])
-            for key, record in self._items.items()
-        }
+        return dict(self.export_items())
+
+    def export_items(self) -> Iterator[tuple[object, object]]:
+        """Iterate over the items of `export`. The `Dict` must not change."""
+        for key, record in self._items.items():
+            yield decode_key_for_display(key), decode_for_display(record[_VALUE_START:])
 
     def measure(self) -> int:
         """Return the approximate memory of the keys, their leases and their timers."""

@@ -143,16 +143,31 @@ class LeaseTable:
 
     def end(self, lease: LeaseRecord) -> None:
         """End a live lease, and queue it for the removal of its holdings."""
+        self._end(lease)
+        self._effects += LeaseEnded(lease), Wake((ENDED, lease.id))
+
+    def end_sessions(self) -> None:
+        """Handle a view that may have lost entries, and with them writes and renewals.
+
+        It ends the sessions and renews the other leases. That has no effects, which would take too
+        long for one step: members review all leases and waiting queries after each view.
+        """
+        for lease in [*self.live.values()]:
+            if lease.client:
+                self._end(lease)
+            else:
+                lease.renewed_at, lease.silent_seconds = self.index, 0.0
+
+    def _end(self, lease: LeaseRecord) -> None:
         del self.live[lease.id]
         if self.sessions.pop(lease.client, None):
             self._discount(lease.identity)
-        while lease.outcomes:
-            self._discard_oldest(lease)
+        size, lease.outcome_bytes, lease.outcomes = lease.outcome_bytes, 0, {}
+        self._count_outcomes(lease, -size)
         self._notices -= len(lease.notices)
         lease.has_ended, lease.notices = True, {}
         if lease.holdings:
             self.ending[lease.id] = lease
-        self._effects += LeaseEnded(lease), Wake((ENDED, lease.id))
 
     # -- holdings ----------------------------------------------------------------------------------
 

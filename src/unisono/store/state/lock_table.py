@@ -11,6 +11,7 @@ from bisect import bisect_left, insort
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator
 from itertools import islice
+from math import inf
 from typing import Final, TypeAlias
 
 from msgspec import Struct, msgpack
@@ -33,6 +34,8 @@ FOUNDING_INDEX: Final = 1
 """The log index of the view that starts an empty cluster."""
 FOUNDING_DELAY_LEVEL: Final = 6
 """The format level from which that view starts a lock delay."""
+STEPWISE_END_LEVEL: Final = 6
+"""The format level from which a lock delay ends in steps. Older members grant all locks at once."""
 Key: TypeAlias = tuple[int, int]
 """The ID of a session's lease, and the number that its client has given to a ticket."""
 
@@ -73,7 +76,14 @@ class Counters(Struct, array_like=True, gc=False, tag=3):
     """The longest lease that has been used for locks. A delay counts only those still in use."""
 
 
-Row: TypeAlias = Ticket | Passed | Counters
+class Resumption(Struct, array_like=True, gc=False, tag=4):
+    """The progress of a lock delay that has begun to end."""
+
+    below: bytes
+    """The locks with lower names are no longer delayed."""
+
+
+Row: TypeAlias = Ticket | Passed | Counters | Resumption
 decode_rows: Final = msgpack.Decoder(list[Row]).decode
 
 
@@ -121,6 +131,7 @@ class LockTable:
         self.room_bytes = limits.REMOTE_LOCK_BYTES_TOTAL_MAX
         """The size of the tickets that the members have room for."""
         self.counters = Counters()
+        self._resumption: Resumption | None = None
         self.tickets: dict[Key, Ticket] = {}
         """All tickets, in the order in which they joined their queues."""
         self.passed: OrderedDict[Key, None] = OrderedDict()
@@ -139,6 +150,10 @@ class LockTable:
     def is_current(self, token: int) -> bool:
         """Return True if a grant is in force. A broken one is, until its holder has stopped."""
         return self._grants.get(token) in self._leases.live
+
+    def _is_delayed(self, name: bytes) -> bool:
+        resumption = self._resumption
+        return name >= resumption.below if resumption else self.counters.delayed_at > 0
 
     # -- commands ----------------------------------------------------------------------------------
 
@@ -176,7 +191,7 @@ class LockTable:
         if queue is not None:
             _check_agreement(ticket, "permits", queue.permits)
         is_busy = queue is not None and (queue.waiters or not queue.admits(ticket))
-        if not waits and (is_busy or counters.delayed_at):
+        if not waits and (is_busy or self._is_delayed(name)):
             return None
         self._leases.attach(ticket.key[0], LOCK_TABLE)
         counters.seconds_max = max(counters.seconds_max, session.seconds)
@@ -224,7 +239,7 @@ class LockTable:
 
     def _grant(self, name: bytes) -> None:
         queue, counters = self.queues.get(name), self.counters
-        while queue is not None and queue.waiters and not counters.delayed_at:
+        while queue is not None and queue.waiters and not self._is_delayed(name):
             ticket = next(iter(queue.waiters))
             # The ticket of an ended lease is about to be removed, which leads here again.
             if not queue.admits(ticket) or ticket.key[0] not in self._leases.live:
@@ -254,20 +269,31 @@ class LockTable:
         """Delay grants if entries may have been lost, since those may name other holders."""
         counters = self.counters
         if view.is_forced and (index > FOUNDING_INDEX or _may_replace_cluster(view)):
-            if not counters.delayed_at:
+            if self._resumption or not counters.delayed_at:
                 # A session without a ticket counts too, since it may have taken a lock since.
                 in_use = (each.seconds for each in self._leases.sessions.values())
                 counters.seconds_max = max(in_use, default=0.0)
-            counters.delayed_at = index
+            counters.delayed_at, self._resumption = index, None
 
-    def end_delay(self, began_at: int, seconds: float) -> None:
-        """Resume grants, if this is the lock delay that is now in force."""
+    def end_delay(self, began_at: int, seconds: float, level: int) -> None:
+        """Resume the grants of the next locks, if this is the lock delay that is now in force.
+
+        It remains in force until the last step, so the members keep asking for its end.
+        """
         counters, live = self.counters, self._leases.live
-        if (began_at, seconds) == (counters.delayed_at, counters.seconds_max):
-            in_use = (live[each].seconds for each in self.accounts if each in live)
-            counters.delayed_at, counters.seconds_max = 0, max(in_use, default=0.0)
-            for name in self.names:
-                self._grant(name)
+        if (began_at, seconds) != (counters.delayed_at, counters.seconds_max):
+            return
+        allowance = limits.HOLDINGS_PER_STEP_MAX if level >= STEPWISE_END_LEVEL else inf
+        start = bisect_left(self.names, self._resumption.below) if self._resumption else 0
+        for name in islice(self.names, start, None) if began_at else ():
+            if allowance <= 0:
+                return
+            self._resumption = Resumption(name + b"\0")
+            self._grant(name)
+            allowance -= max(len(self.queues[name].holders), 1)
+        in_use = (live[each].seconds for each in self.accounts if each in live)
+        counters.delayed_at, counters.seconds_max = 0, max(in_use, default=0.0)
+        self._resumption = None
 
     # -- indexes -----------------------------------------------------------------------------------
 
@@ -323,6 +349,7 @@ class LockTable:
     def snapshot(self) -> Iterator[bytes]:
         """Return the state as of this call, as records for `decode_rows`."""
         rows = [self.counters, *self.tickets.values(), *map(Passed, self.passed)]
+        rows += filter(None, [self._resumption])
         starts = range(0, len(rows), ROWS_PER_RECORD)
         return iter([msgpack.encode(rows[start : start + ROWS_PER_RECORD]) for start in starts])
 
@@ -333,6 +360,8 @@ class LockTable:
                 self._add(row)
             elif isinstance(row, Passed):
                 self.passed[row.key] = None
+            elif isinstance(row, Resumption):
+                self._resumption = row
             else:
                 self.counters = row
 
@@ -365,7 +394,7 @@ class LockTable:
         assert tokens == sorted(tokens), "a resource would prefer an earlier holder's token"
         assert max(tokens, default=0) <= self.counters.token, "a fencing token could be used twice"
         first = next(iter(queue.waiters), None)
-        if first and not self.counters.delayed_at and first.key[0] in self._leases.live:
+        if first and not self._is_delayed(first.name) and first.key[0] in self._leases.live:
             assert not queue.admits(first), "a client would wait forever for a free lock"
 
 

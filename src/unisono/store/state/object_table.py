@@ -11,6 +11,7 @@ import gc
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator, MutableMapping
 from itertools import chain, islice, takewhile, zip_longest
+from math import inf
 from operator import methodcaller
 from typing import Final
 from weakref import ref
@@ -85,12 +86,25 @@ class CatalogObject:
         """What it counts against the quota besides its contents."""
         self.schedule: Schedule | None = None
         """Present while it has timers that follow the store's clock."""
+        self.token_base = 0
+        """The last one that it has followed."""
         self.had_timers = True
         """False if it is known to have had no timers after its previous change."""
 
     def measure(self) -> int:
         """Return the approximate memory of the object, which is the same on every member."""
         return self.fixed_bytes + self.state.measure()
+
+    def follow_token_base(self, token_base: int) -> None:
+        """Make a `Dict` skip the revisions that a restore may have lost.
+
+        It does so when it is next looked at, or a view would have to visit all objects. Members
+        differ in when that is, so the size of the discarded history stays on the books until the
+        next command.
+        """
+        self.token_base = token_base
+        if type(self.state) is DictState:
+            self.state.follow_token_base(token_base)
 
     @property
     def is_packable(self) -> bool:
@@ -145,9 +159,13 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
         if self._images and name in self:
             self._preserve(name)
         target = self.running.get(name) or (self._unpack(name) if name in self._packed else None)
-        if target is not None and target.row.kind != kind and kind is not None:
+        if target is None:
+            return None
+        if target.row.kind != kind and kind is not None:
             problem = f"this name is used for a {target.row.kind}, not a {kind}"
             raise UsageError(f"{problem}: choose another name")
+        if target.token_base < self._leases.token_base:
+            target.follow_token_base(self._leases.token_base)
         return target
 
     def create(self, row: ObjectRow, floor: int = 0) -> CatalogObject:
@@ -284,37 +302,30 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
             loader.add(each[1:])
         self.running[name] = target
         del self._packed[name]
-        self.follow_token_base(target)
         self._admit(name)
         return target
-
-    def follow_token_base(self, target: CatalogObject) -> None:
-        """Make a `Dict` skip the revisions that a restore may have lost.
-
-        A packed one does so when it is unpacked. Members differ in when that is, so the size of the
-        discarded history stays on the books until the next command.
-        """
-        if type(target.state) is DictState:
-            target.state.follow_token_base(self._leases.token_base)
 
     # -- snapshots ---------------------------------------------------------------------------------
 
     def snapshot(self) -> Iterator[bytes]:
         """Return the records of all objects as of this call, in constant time."""
-        image = _Image(self)
+        image = _Image(self, self._leases.token_base)
         self._images.append(ref(image, self._images.remove))
         return image.stream()
 
-    def _preserve(self, name: bytes) -> None:
+    def _preserve(self, name: bytes, below_token_base: float = inf) -> None:
         for reference in self._images.copy():
-            if (image := reference()) is not None:
+            if (image := reference()) is not None and image.token_base < below_token_base:
                 image.preserve(name)
 
-    def capture(self, name: bytes) -> bytes | Iterable[bytes]:
+    def capture(self, name: bytes, token_base: int) -> bytes | Iterable[bytes]:
         """Return an object as it is now: either packed, or as records. A missing one has none."""
         target = self.running.get(name)
         if target is None:
             return self._packed.get(name, ())
+        if target.token_base < token_base:  # older members expect that of the objects they load
+            self._preserve(name, token_base)
+            target.follow_token_base(token_base)
         records = snapshot_object(target)
         return tuple(records) if target.is_packable else records
 
@@ -424,7 +435,8 @@ def snapshot_object(target: CatalogObject) -> Iterator[bytes]:
 class _Image:
     """A copy-on-write image of a table, which is read in the order of the names."""
 
-    def __init__(self, table: ObjectTable) -> None:
+    def __init__(self, table: ObjectTable, token_base: int) -> None:
+        self.token_base = token_base
         self._table = table
         self._start = b""
         """A lower bound on the names that have not been read."""
@@ -434,7 +446,7 @@ class _Image:
 
     def preserve(self, name: bytes) -> None:
         if name >= self._start and name not in self._originals:
-            self._originals[name] = self._table.capture(name)
+            self._originals[name] = self._table.capture(name, self.token_base)
             self._preserved.add(name)
 
     def _list_names(self) -> Iterator[bytes]:
@@ -447,7 +459,8 @@ class _Image:
     def stream(self) -> Iterator[bytes]:
         cost, originals = 0, self._originals
         for name in self._list_names():
-            saved = originals.pop(name) if name in originals else self._table.capture(name)
+            if (saved := originals.pop(name, None)) is None:
+                saved = self._table.capture(name, self.token_base)
             cost += 1 if isinstance(saved, bytes) else _RUNNING_COST
             for record in _decode_packed(saved) if isinstance(saved, bytes) else saved:
                 is_last = cost >= PACKED_OBJECTS_PER_CHUNK

@@ -39,7 +39,7 @@ def add_tags(value: Any) -> Any:
             return value if is_exact else {"$text": _INSIDE_PAIR.split(value)}
         case int():
             return value if value.bit_length() <= DECIMAL_BITS_MAX else {"$hex": hex(value)}
-        case dict() if _is_object(value):
+        case dict() if is_object(value):
             return {key: add_tags(each) for key, each in value.items()}
         case dict():
             return {"$items": [[add_tags(key), add_tags(each)] for key, each in value.items()]}
@@ -58,10 +58,16 @@ def add_tags(value: Any) -> Any:
             return {f"${type(value).__name__.lower()}": text}
 
 
-def _is_object(value: dict[Any, Any]) -> bool:
+def is_object(value: dict[Any, Any]) -> bool:
+    """Return True if a dict can be written as an object of JSON, rather than as `$items`."""
     if len(value) == 1 and next(iter(value)) in _READERS:
         return False
-    return all(type(x) is str and (x.isascii() or not _INSIDE_PAIR.search(x)) for x in value)
+    return all(map(is_object_key, value))
+
+
+def is_object_key(key: object) -> bool:
+    """Return True if an object of JSON can have a key beside others."""
+    return type(key) is str and (key.isascii() or not _INSIDE_PAIR.search(key))
 
 
 def from_json(text: str) -> Any:

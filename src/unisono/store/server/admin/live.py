@@ -39,6 +39,7 @@ from unisono.replication.driver import ReplicaDriver
 from unisono.replication.protocol.configuration import Reconfiguration
 from unisono.replication.status import StoreStatus, describe_cluster
 from unisono.store import limits
+from unisono.store.server.admin.contents import stream_json
 from unisono.store.server.admin.overview import MemoryQuota
 from unisono.store.server.client_expiry import ClientExpiry
 from unisono.store.server.keyring import KEY_LEVEL, KeyReport, Keyring
@@ -52,7 +53,6 @@ from unisono.store.state.operations import (
     SetQuota,
     encode_operation,
 )
-from unisono.store.wire.json_values import to_json
 from unisono.store.wire.permissions import read_revocation
 
 caller: Final[ContextVar[str]] = ContextVar("unisono_caller", default="")
@@ -179,7 +179,7 @@ class StoreAdmin(LogAdmin):
     async def show(self, name: str, *, timeout: float | None) -> bytes:
         """Return a ticket for the contents of an object, as JSON."""
         catalog = await self._read_catalog(timeout)
-        return self._downloads.open([to_json(catalog.export(name)).encode()])
+        return self._downloads.open(stream_json(catalog, name))
 
     async def blackbox(self, is_current: bool) -> bytes:
         """Return a dump of the last run that has failed, or else of the current one."""

@@ -347,6 +347,8 @@ class Connection:
         """The approximate memory that the member holds for this client's input and output."""
         size = len(self.stream.received) + len(self.stream.unsent) + self.reads.size
         match self._deferred:
+            case None:  # most connections are idle, and the other patterns are slow
+                pass
             case messages.Write(runs=data) | messages.Read(arguments=data):
                 size += len(data)
         return size

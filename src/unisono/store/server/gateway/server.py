@@ -247,8 +247,10 @@ class Gateway:
                 # It may have renewed them. If not, its next handshake fails.
                 connection.dismiss(_EXPIRED)
             else:
-                with connection.guard():
+                try:  # a guard for each connection would cost as much as the check
                     connection.check_liveness(LIVENESS_INTERVAL_SECONDS)
+                except Exception as error:  # noqa: BLE001  # the guard reports it
+                    connection.guard().on_error(error)
         self._close_memory_hogs()
         for name, identity in [*self._identities.items()]:
             if identity.is_unused:
