@@ -2,6 +2,7 @@
 
 import json
 import re
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final
 
@@ -47,9 +48,13 @@ def describe_machine(record: dict[str, Any]) -> str:
 def render_breadth(records: dict[str, Any]) -> dict[str, str]:
     """Return the blocks that show rows of `bench.breadth`."""
     rows = {name: record["breadth"][name] for name, record in records.items()}
-    machines = sorted({f"\nMeasured on {describe_machine(each)}.\n" for each in records.values()})
+
+    def list_machines(names: Iterable[str]) -> str:
+        return "".join(sorted({f"\nMeasured on {describe_machine(records[x])}.\n" for x in names}))
+
     scope = f"\nThe table is chosen from {len(rows)} measured rows, not from all of them.\n"
-    blocks = {"worst": breadth.worst_rows(rows) + scope + "".join(machines)}
+    blocks = {"worst": breadth.worst_rows(rows) + scope + list_machines(rows)}
+    blocks["large"] = breadth.large_sizes(rows) + list_machines(rows.keys() & breadth.LARGE_ROWS)
     for name in rows.keys() & {"celery-groups"}:
         blocks[name] = f"{breadth.by_size(rows[name])}\n{describe_run(records[name])}"
     return blocks if rows else {}

@@ -7,7 +7,7 @@ import resource
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, AsyncExitStack, ExitStack, contextmanager
 from functools import cached_property
 from pathlib import Path
@@ -25,11 +25,17 @@ from tests.rigs.processes.members import MemberCluster
 from tests.rigs.processes.programs import Process, free_ports, running, wait_until
 from tests.rigs.processes.usage import cpu_seconds, list_children, resident_mb
 from unisono import blocking
+from unisono.replication.protocol.settings import Tuning
+from unisono.replication.protocol.storage import Contents, SnapshotHeader, cut_into_chunks
+from unisono.replication.storage.maintenance import NamedLog, find_last_view, read_log, restore
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 BIN: Final = Path(sys.executable).parent
 SECONDS_MAX: Final = 600
+CALLERS: Final = 100
+IDLE_SHARE: Final = 0.1
+"""The share of a core below which three members count as idle."""
 PATIENT: Final = {"timeout": 120, "lease": 120}
 """The options of a client that must survive a busy machine."""
 ROWS: Final[dict[str, tuple[Callable[..., Any], Sequence[int]]]] = {}
@@ -43,6 +49,17 @@ def row(*sizes: int) -> Callable[[F], F]:
         return function
 
     return register
+
+
+async def each_of(function: Callable[[Any], Awaitable[object]], items: Iterable[Any]) -> None:
+    """Call `function` with each item, with as many calls in flight at every size."""
+    waiting = iter(items)
+
+    async def work() -> None:
+        for item in waiting:
+            await function(item)
+
+    await asyncio.gather(*(work() for _ in range(CALLERS)))
 
 
 def tree_cpu_seconds(pid: int) -> float:
@@ -98,6 +115,12 @@ class Lab(ExitStack):
                 print(f"{step}: {json.dumps(longest, indent=1)}", file=sys.stderr)
         self.note(step, system, **figures)
 
+    def discount(self, step: str, upkeep: str, count: float) -> None:
+        """Subtract from a step what `count` of the step `upkeep` cost in each of its seconds."""
+        figures, rates = (self.results[each]["unisono"] for each in (step, upkeep))
+        net = {x: figures[x] - count * rates[x] * figures["wall"] for x in ("cpu", "client")}
+        self.note(step, **figures | net | {"gross": figures["cpu"]})
+
     def note(self, step: str, system: str = "unisono", **figures: float) -> None:
         """Note a step's `cpu` or `wall` in seconds, or its `bytes` or `count`."""
         self.results.setdefault(step, {})[system] = {
@@ -152,9 +175,28 @@ class Lab(ExitStack):
         cluster = ProbedCluster(self.dir, 3, "--failover-timeout", "3")
         self.cluster = self.enter_context(cluster)
         self.start_members(*cluster.numbers)
-        with blocking.connect(cluster.sockets[0], **PATIENT) as client:
-            client.admin.set_quota(8 * 2**30)
+        self._raise_quota()
         return cluster
+
+    def _raise_quota(self) -> None:
+        with blocking.connect(self.cluster.sockets[0], **PATIENT) as client:
+            client.admin.set_quota(8 * 2**30)
+
+    def restore(self, snapshot: Iterable[bytes]) -> None:
+        """Start all members from the records of a catalog, as they would from a backup."""
+        cluster = self.cluster
+        directories = [self.dir / str(number) for number in cluster.numbers]
+        cluster.members[0].stop()
+        name, contents = read_log(directories[0])
+        header = SnapshotHeader(contents.metadata.head, *find_last_view(contents), {})
+        chunks = [*cut_into_chunks(snapshot, Tuning().chunk_bytes)]
+        for number, directory in enumerate(directories):
+            cluster.wipe(number)
+            restore(NamedLog(name, Contents(None, header, chunks)), directory)
+        cluster.start(*cluster.numbers)
+        self.pids["unisono"] = [each.process.pid for each in cluster.members.values()]
+        self._raise_quota()
+        self.settle()
 
     @cached_property
     def primary(self) -> int:
@@ -194,6 +236,16 @@ class Lab(ExitStack):
             with blocking.connect(self.cluster.sockets[number], timeout=SECONDS_MAX) as client:
                 client.open("ready", blocking.Counter).add()
 
+    def wait_until_idle(self, seconds: float = 0.25) -> None:
+        """Wait until the members have done their work in the background, such as freeing memory."""
+
+        def is_idle() -> bool:
+            before = sum(self._read_cpu("unisono")[1].values())
+            time.sleep(seconds)
+            return sum(self._read_cpu("unisono")[1].values()) - before < IDLE_SHARE * seconds
+
+        wait_until(is_idle, SECONDS_MAX)
+
     def open(self, name: str, kind: str = "Dict") -> Any:
         return self.store.open(name, getattr(blocking, kind))
 
@@ -211,10 +263,12 @@ class Lab(ExitStack):
         """Return connections to all members in turn, each with a session."""
         urls = urls or self.cluster.sockets
         clients = [unisono.connect(urls[n % len(urls)], **PATIENT | options) for n in range(count)]
-        for batch in batches(count, 50):
-            await asyncio.gather(*(stack.enter_async_context(clients[n]) for n in batch))
-            counters = [await clients[n].open("ready", unisono.Counter) for n in batch]
-            await asyncio.gather(*(each.add() for each in counters))
+
+        async def start(client: Any) -> None:
+            await stack.enter_async_context(client)
+            await (await client.open("ready", unisono.Counter)).add()
+
+        await each_of(start, clients)
         return clients
 
     # -- the peers ---------------------------------------------------------------------------------

@@ -24,6 +24,16 @@ PEERS: Final = {
     "store": "the store",
 }
 """The peers that the manual shows."""
+LARGE_ROWS: Final = {
+    "crowd": "clients",
+    "watchers": "watchers",
+    "long-backlog": "jobs",
+    "objects-with-timers": "objects with a TTL",
+    "large-objects": "objects of 17 kB",
+    "large-dict": "keys",
+    "refill": "MB",
+}
+"""The rows that are published for their size, with its unit."""
 
 
 def format_figure(value: float, kind: str) -> str:
@@ -109,6 +119,26 @@ def worst_rows(rows: Mapping[str, Saved]) -> str:
         found += sorted(steps)[-1:]
     header = ["Row, size", "Its worst step", "CPU time", "Peer", "Unisono uses", "Rounds"]
     return format_table(header, (cells for _, cells in sorted(found, reverse=True)[:WORST_ROWS]))
+
+
+def large_sizes(rows: Mapping[str, Saved]) -> str:
+    """Return a table of the worst growth and the longest pause in each row of `LARGE_ROWS`."""
+    lines = []
+    for name in filter(rows.__contains__, LARGE_ROWS):
+        sizes = sorted(rows[name], key=int)
+        small, large = rows[name][sizes[0]], rows[name][sizes[-1]]
+        growths, pauses = [], []
+        for step in large[0]:
+            before, after = (collect(each, step, "unisono", "cpu") for each in (small, large))
+            if min(before) > 0:
+                growths.append((Ratio.of(after, before).median, step))
+            pauses.append((max(collect(large, step, "unisono", "pause")), step))
+        (growth, growing), (pause, pausing) = max(growths), max(pauses)
+        size = f"{int(sizes[-1]):,} {LARGE_ROWS[name]}"
+        longest = f"{format_figure(pause, 'pause')} ({pausing})" if pause else "under 20 ms"
+        lines.append([f"`{name}`", size, f"{growth:.2f} ({growing})", longest, str(len(large))])
+    header = ["Row", "Size", "Worst growth", "Longest pause", "Rounds"]
+    return format_table(header, lines) if lines else ""
 
 
 def by_size(runs: Saved) -> str:

@@ -1,6 +1,7 @@
 """Many connections, which watch, wait for each other or hold leases."""
 
 import asyncio
+import gc
 import signal
 import time
 from contextlib import AsyncExitStack
@@ -9,10 +10,16 @@ from subprocess import PIPE, Popen
 import redis.asyncio
 
 import unisono
-from bench.breadth.data import VALUE, batches, key
-from bench.breadth.lab import SECONDS_MAX, Lab, part_command, row
+from bench.breadth.data import VALUE, key
+from bench.breadth.lab import PATIENT, SECONDS_MAX, Lab, each_of, part_command, row
 from tests.rigs.processes.programs import kill_group, spawn, wait_until
 from unisono import blocking
+from unisono.store.client.remote.channel import IDLE_TICKS, TICK_SECONDS
+from unisono.store.wire.tls import load_credentials
+
+CROWD_LEASE = 30
+PING_SECONDS = (IDLE_TICKS + 1) * TICK_SECONDS
+"""The time in which each idle client sends one ping."""
 
 
 @row(100, 1000)
@@ -164,42 +171,62 @@ async def crowd(lab: Lab, n: int) -> None:
 
     One identity cannot have that many sessions, and three members have no room for more holders,
     each of which has a second connection.
+
+    Idle clients and members exchange pings. That upkeep is a step of its own, and is subtracted
+    from the calls: with ten times the clients, each call would be charged ten times as much of it.
     """
-
-    async def each_of(function, items):
-        for batch in batches(len(items), 200):
-            await asyncio.gather(*(function(items[i]) for i in batch))
-
     lab.start()
+    gc.disable()  # in this process, a collection would visit all clients, as in no real one
     admin, remote = lab.store.admin, 3 * n // 10
-    tls = {"urls": [f"tls://{x}" for x in lab.cluster.tls], "credentials": lab.cluster.credentials}
+    tls = {"urls": [f"tls://{x}" for x in lab.cluster.tls]}
+    tls["credentials"] = load_credentials(lab.cluster.credentials)
+
+    def count_connections() -> int:
+        return sum(each.admin.store_status().clients["connected"] for each in observers)
+
     async with AsyncExitStack() as stack:
+        observers = [
+            stack.enter_context(blocking.connect(x, **PATIENT)) for x in lab.cluster.sockets
+        ]
         rss = lab.resident_bytes()
-        with lab.timed("connect and write, Unix socket", n - remote):
-            connections = await lab.connect(stack, n - remote, lease=30)
-        with lab.timed("connect and write, TLS", remote):
-            connections += await lab.connect(stack, remote, lease=30, **tls)
+        with lab.timed(step := "connect and write, TLS", remote):
+            connections = await lab.connect(stack, remote, lease=CROWD_LEASE, **tls)
+        idle = {step: remote / 2}
+        with lab.timed(step := "connect and write, Unix socket", n - remote):
+            connections += await lab.connect(stack, n - remote, lease=CROWD_LEASE)
+        idle[step] = (remote + n) / 2
         lab.note("memory of a client in its member", bytes=(lab.resident_bytes() - rss) / (n / 3))
         tables = [await each.open("d", unisono.Dict) for each in connections]
-        with lab.timed("idle, per client and second", 3 * n):
-            await asyncio.sleep(3)
-        with lab.timed("all write at once", n):
-            await asyncio.gather(*(each.set("k", 1) for each in tables))
-        with lab.timed("all read at once", n):
-            await asyncio.gather(*(each.get("k") for each in tables))
-        with lab.timed("set an ephemeral key", n // 5):
-            await each_of(lambda each: each.set(id(each), 1, ephemeral=True), tables[::5])
-        with lab.timed("idle with those keys, per client and second", 3 * n):
+        with lab.timed(upkeep := "upkeep, per idle client and second", PING_SECONDS * n):
+            await asyncio.sleep(PING_SECONDS)
+        for step, call, some in (
+            ("write", lambda x: x.set("k", 1), tables),
+            ("read", lambda x: x.get("k"), tables),
+            ("set an ephemeral key", lambda x: x.set(id(x), 1, ephemeral=True), tables[::5]),
+        ):
+            with lab.timed(step, len(some)):
+                await each_of(call, some)
+            idle[step] = n
+        for step, count in idle.items():
+            lab.discount(step, upkeep, count)
+        async with asyncio.timeout(SECONDS_MAX):
+            while await asyncio.to_thread(count_connections) < n + len(some):
+                await asyncio.sleep(0.2)
+        with lab.timed(upkeep := "upkeep with those keys, per client and second", 3 * n):
             await asyncio.sleep(3)
         with lab.timed("store_status and metrics, per client", n):
             await asyncio.to_thread(lambda: (admin.store_status(), admin.metrics()))
         with lab.timed("move_primary, per client", n):
             await asyncio.to_thread(admin.move_primary, lab.cluster.peers[lab.backup])
             await asyncio.sleep(1)
-        assert await tables[0].count() == 1 + len(tables[::5]), "a lease has ended"
+        with lab.timed(step := "all write at once", n):
+            await asyncio.gather(*(each.set("k", 1) for each in tables))
+        lab.discount(step, upkeep, n)
+        assert await tables[0].count() == 1 + len(some), "a lease has ended"
         with lab.timed("close", n):
             await each_of(lambda each: each.close(), connections)
             lab.settle()
+        lab.discount("close", upkeep, n / 2)
 
 
 @row(400, 4000)

@@ -5,8 +5,13 @@ import threading
 import time
 
 import unisono
+from bench.breadth import seeds
 from bench.breadth.data import VALUE, batches, key
 from bench.breadth.lab import PATIENT, Lab, row
+from tests.store.support.lab import NAME
+
+SAMPLE = 30_000
+"""The number of jobs that are put on top of a long backlog."""
 
 
 @row(10_000, 100_000)
@@ -66,11 +71,11 @@ async def backlog(lab: Lab, n: int) -> None:
 @row(100_000, 1_000_000)
 async def long_backlog(lab: Lab, n: int) -> None:
     """The calls and events that could take longer as a queue grows."""
-    lab.start()
+    lab.restore(seeds.one_queue(n - SAMPLE, VALUE))
     async with unisono.connect(lab.url, **PATIENT) as client:
-        jobs = await client.open("q", unisono.Queue)
-        with lab.timed("put, 1,000 at a time", n):
-            for batch in batches(n):
+        jobs = await client.open(NAME.decode(), unisono.Queue)
+        with lab.timed("put, 1,000 at a time", SAMPLE):
+            for batch in batches(SAMPLE):
                 await asyncio.gather(*(jobs.put(VALUE, priority=i % 2) for i in batch))
             lab.settle()
         with lab.timed("take 100 and acknowledge, per job", 5000):
@@ -89,7 +94,7 @@ async def long_backlog(lab: Lab, n: int) -> None:
         with lab.timed("move_primary"):
             await client.admin.move_primary(lab.cluster.peers[lab.backup], timeout=120)
         with lab.timed("purge, per job", n):
-            await jobs.purge()
+            assert await jobs.purge() == n - 5000
             lab.settle()
 
 

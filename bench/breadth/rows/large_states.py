@@ -5,12 +5,14 @@ import os
 import time
 
 import unisono
-from bench.breadth.data import VALUE, batches, key
-from bench.breadth.lab import BIN, PATIENT, SECONDS_MAX, Lab, row
+from bench.breadth import seeds
+from bench.breadth.data import VALUE, batches
+from bench.breadth.lab import BIN, PATIENT, SECONDS_MAX, Lab, each_of, row
 from tests.rigs.processes.programs import wait_until
+from tests.store.support.lab import NAME
 
-TTL_SECONDS_MIN = 5
-"""The shortest TTL with which keys are told to expire together."""
+SAMPLE = 3_000
+"""The number of objects that a step uses, which is more than a member keeps unpacked."""
 
 
 def inspect_and_restart(lab: Lab, unit: str, count: float) -> None:
@@ -30,67 +32,69 @@ def inspect_and_restart(lab: Lab, unit: str, count: float) -> None:
             lab.start_members(backup)
 
 
-async def fill_objects(lab: Lab, n: int, value: object, ttl: float | None = None) -> None:
-    async def write(number: int) -> None:
-        items = await client.open(f"d{number}", unisono.Dict)
+async def use_objects(lab: Lab, n: int, value: object, ttl: int | None = None) -> None:
+    async def write(name: str) -> None:
+        items = await client.open(name, unisono.Dict)
         await items.set("k", value, ttl=ttl)
 
-    lab.start()
+    lab.restore(seeds.many_dicts(n, value, ttl))
     async with unisono.connect(lab.url, **PATIENT) as client:
-        with lab.timed("create a Dict", n):
-            for batch in batches(n, 200):
-                await asyncio.gather(*map(write, batch))
-            lab.settle()
+        for step, suffix in ("create a Dict", "+"), ("write to an idle Dict", ""):
+            with lab.timed(step, SAMPLE):
+                await each_of(write, [name + suffix for name in sample_names(n)])
+                lab.settle()
         with lab.timed("admin.objects, per object", n):
-            await client.admin.objects()
+            assert len(await client.admin.objects()) > n
     inspect_and_restart(lab, "object", n)
 
 
-@row(3_000, 30_000)
+def sample_names(n: int) -> list[str]:
+    return [seeds.object_name(number * n // SAMPLE) for number in range(SAMPLE)]
+
+
+@row(10_000, 100_000)
 async def large_objects(lab: Lab, n: int) -> None:
     """Dicts that are just too large to be packed."""
-    await fill_objects(lab, n, os.urandom(17_000))
+    await use_objects(lab, n, os.urandom(17_000))
 
 
 @row(10_000, 100_000)
 async def objects_with_timers(lab: Lab, n: int) -> None:
-    """Dicts with one key each. In the end, a quarter of the keys expire together."""
-    await fill_objects(lab, n, VALUE, ttl=3600)
+    """Dicts with one key each. In the end, some of the keys expire together."""
+    await use_objects(lab, n, VALUE, ttl=3600)
     async with unisono.connect(lab.url, **PATIENT) as client:
-        tables = [await client.open(f"d{number}", unisono.Dict) for number in range(n // 4)]
-        pace = lab.results["create a Dict"]["unisono"]["wall"]
-        due = time.monotonic() + 1.2 * pace * len(tables) + TTL_SECONDS_MIN
-        with lab.timed("change a TTL", len(tables)):
-            for batch in batches(len(tables), 200):
-                ttl = max(due - time.monotonic(), TTL_SECONDS_MIN)
-                await asyncio.gather(*(tables[number].expire("k", ttl) for number in batch))
-        await asyncio.sleep(due - time.monotonic())
-        with lab.timed("expire, per object", len(tables)):
-            used = None
-            while used != (used := lab.store.admin.quota().used_bytes) or await tables[-1].count():
-                await asyncio.sleep(0.3)
+        tables = [await client.open(name, unisono.Dict) for name in sample_names(n)]
+        due = time.monotonic() + SAMPLE * lab.results["create a Dict"]["unisono"]["wall"]
+        with lab.timed("change a TTL and expire, per object", SAMPLE):
+            await each_of(lambda x: x.expire("k", max(due - time.monotonic(), 0.1)), tables)
+            await asyncio.sleep(due - time.monotonic())
+            async with asyncio.timeout(SECONDS_MAX):
+                while any([await each.count() for each in tables[-1 :: -SAMPLE // 20]]):
+                    await asyncio.sleep(0.1)
+            lab.settle()
 
 
 @row(500_000, 5_000_000)
 def large_dict(lab: Lab, n: int) -> None:
     """One Dict with small keys, which are then removed in each of the three ways."""
+    lab.restore(seeds.one_dict(n))
     lab.start()
-    with lab.timed("load, per key", n):
-        items = lab.fill("d", n, 1)
+    with lab.timed("update with new keys, per key", count := 100_000):
+        items = lab.fill(NAME.decode(), count, 1)
     with lab.timed("count a prefix"):
-        items.count(key(0)[:2])
-    inspect_and_restart(lab, "key", n)
-    prefix = key(0)[:2]
-    with lab.timed("delete_prefix, per key", items.count(prefix)):
-        items.delete_prefix(prefix)
-    expiring = unisono.Put(1, ttl=TTL_SECONDS_MIN)
-    with lab.timed("set with a TTL and expire, per key", count := n // 20):
+        items.count("k0")
+    with lab.timed("delete_prefix, per key", items.count("k0")):
+        items.delete_prefix("k0")
+        lab.settle()
+    expiring = unisono.Put(1, ttl=1)
+    with lab.timed("set with a TTL and expire, per key", count := 25_000):
         for batch in batches(count, 1_000):
             items.transaction(put={f"expires/{number}": expiring for number in batch})
-        wait_until(lambda: not items.count("expires/"), SECONDS_MAX, pause=0.2)
+        wait_until(lambda: not items.count("expires/"), SECONDS_MAX, pause=0.1)
+    inspect_and_restart(lab, "key", n)
     with lab.timed("clear, per key", items.count()):
         items.clear()
-        time.sleep(2)  # members free the memory afterwards
+        lab.wait_until_idle()
 
 
 @row(100, 1_000)
@@ -102,4 +106,4 @@ def refill(lab: Lab, n: int) -> None:
     inspect_and_restart(lab, "MB", n)
     with lab.timed("delete the Dict, per MB", n):
         lab.store.delete("d")
-        time.sleep(2)
+        lab.wait_until_idle()
