@@ -163,6 +163,7 @@ def test_recovery_skips_revisions_and_restarts_timers() -> None:
     log, items = open_with_timer()
     log.tick(0)
     log.view(token_base=10**6)
+    assert log.items is items  # an object follows the view when it is looked up
     assert (
         items.history.revision,
         items.history.is_compacted(1),
