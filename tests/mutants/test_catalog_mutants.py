@@ -27,7 +27,7 @@ CASES = {
         "request.number % 2",
     ),
     "watch histories": (ObjectTable, "__delitem__", "-= target.row.history_bytes", "-= 0"),
-    "admit different clients": (LeaseTable, "end", "self._discount(lease.identity)", "pass"),
+    "admit different clients": (LeaseTable, "_end", "self._discount(lease.identity)", "pass"),
     "would drift": (Table, "overwrite", "len(entry) != len(old)", "False"),
     "expire early": (Timers, "set", "del self._unstarted[cells[SERIAL]]", "pass"),
     "two consumers": (

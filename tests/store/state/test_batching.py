@@ -49,7 +49,7 @@ def sample_calls(random: Random, kind: str) -> list[tuple[Any, ...]]:
 def observe(log: Requests, kind: str) -> object:
     state = log.catalogs[0].read_builtin(kind, NAME)
     if kind != "Dict":
-        return state.export()
+        return state.export() if kind == "Counter" else [*state.export()]
     cells = [*map(state._items.read_cells, state._items)]
     return {**state._items}, cells, [*state._leased], list_events(state)
 
