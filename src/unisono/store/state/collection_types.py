@@ -72,7 +72,7 @@ class SetState(ObjectState):
         self._items = KeyTable(self._journal)
 
     @clock_query(SetCalls.dump)
-    def dump(self, _clock_ms: float, start: Any) -> DumpPage:
+    def dump(self, _clock_ms: float, start: StoredKey | None) -> DumpPage:
         """Return a page of elements."""
         found, following, _ = self.scan("", start or "")
         return as_row(([[each] for each in found], following, len(self._items), {}))
@@ -135,7 +135,7 @@ class CounterState(ObjectState):
         return self._add_all([amount])[0]
 
     @clock_query(CounterCalls.dump)
-    def dump(self, _clock_ms: float, _start: Any) -> DumpPage:
+    def dump(self, _clock_ms: float, _start: None) -> DumpPage:
         """Return the value as the only row."""
         return as_row(([[self._value]], None, 1, {}))
 

@@ -23,7 +23,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate, filterfalse, groupby, islice, takewhile
 from struct import Struct
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from unisono._base.errors import Compacted, QuotaExceeded, UsageError, WireError
 from unisono.store.limits import (
@@ -742,7 +742,7 @@ class DictState(ObjectState):
     # -- exports and imports -----------------------------------------------------------------------
 
     @clock_query(DictCalls.dump)
-    def dump(self, clock_ms: float, start: Any) -> DumpPage:
+    def dump(self, clock_ms: float, start: StoredKey | None) -> DumpPage:
         """Return keys, values, TTLs and leases. A key on a lease has that lease's length as TTL."""
         found, following, _ = self.scan(clock_ms, "", start or "")
         rows = []
