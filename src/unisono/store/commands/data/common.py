@@ -4,7 +4,7 @@ import argparse
 import json
 import sys
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 from unisono._os.command import CommandParser, between, printable
 from unisono.store.commands.client_command import EXIT_UNKNOWN, STATUSES, Call, add_connection
@@ -37,7 +37,7 @@ def parse_text(argument: str) -> str:
     return argument
 
 
-def format_value(value: Any) -> str:
+def format_value(value: object) -> str:
     """Return a value as one line of JSON, except for printable text that is not itself JSON."""
     if isinstance(value, str) and value.isprintable():
         try:
@@ -47,7 +47,7 @@ def format_value(value: Any) -> str:
     return to_json(value)
 
 
-def print_record(**fields: Any) -> None:
+def print_record(**fields: object) -> None:
     """Print one line of JSON."""
     print(json.dumps({name: add_tags(each) for name, each in fields.items()}), flush=True)
 

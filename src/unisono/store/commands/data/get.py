@@ -4,7 +4,6 @@ import argparse
 import sys
 from collections.abc import Sequence
 from functools import partial
-from typing import Any
 
 from unisono._os.command import CommandParser, make_output_private
 from unisono.store.client.aio.dictionary import Dict
@@ -67,7 +66,7 @@ async def _get(options: argparse.Namespace, call: Call) -> int:
     return 0
 
 
-def _print_value(value: Any) -> None:
+def _print_value(value: object) -> None:
     """Print a value exactly, unless it could send control sequences to a terminal."""
     if isinstance(value, str | bytes) and not sys.stdout.isatty():
         data = value if isinstance(value, bytes) else f"{value}\n".encode(errors="surrogatepass")

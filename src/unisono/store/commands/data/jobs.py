@@ -100,7 +100,7 @@ async def _act(options: argparse.Namespace, call: Call) -> int:
     return 0
 
 
-def _describe(job: JobInfo[Any]) -> dict[str, Any]:
+def _describe(job: JobInfo[object]) -> dict[str, object]:
     fields = {name: getattr(job, name) for name in _FIELDS}
     times = {
         x: y.isoformat() for x, y in fields.items() if x.endswith("_at") and type(y) is datetime

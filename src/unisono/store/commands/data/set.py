@@ -70,7 +70,7 @@ def run(arguments: Sequence[str]) -> int:
     return run_client("data set", options, partial(_set, options, value))
 
 
-def _parse(data: bytes, kind: str, *, is_piped: bool) -> Any:
+def _parse(data: bytes, kind: str, *, is_piped: bool) -> object:
     """Reverse what `data get` prints. Raises ValueError."""
     if kind == "bytes":
         return data
@@ -80,7 +80,7 @@ def _parse(data: bytes, kind: str, *, is_piped: bool) -> Any:
     return text.removesuffix("\n") if is_piped else text
 
 
-async def _parse_like_current(table: Dict, options: argparse.Namespace, data: bytes) -> Any:
+async def _parse_like_current(table: Dict, options: argparse.Namespace, data: bytes) -> object:
     """Keep the key's type, or an edited number or flag would reach its readers as a string."""
     current = type(await table.get(options.key, ""))
     kind = _TYPES.get(current, "json")

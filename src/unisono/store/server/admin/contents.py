@@ -1,7 +1,7 @@
 """The contents of an object as JSON, in pieces that each take a few milliseconds to make."""
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Final
+from typing import Final, TypeVar
 
 from unisono._base.errors import UsageError
 from unisono._base.limits import KIB
@@ -15,6 +15,7 @@ from unisono.store.state.object_table import BUILTIN_TYPES
 from unisono.store.wire.json_values import is_object, is_object_key, to_json
 from unisono.store.wire.plain_values import pack
 
+T = TypeVar("T")
 _PAGES_PER_PIECE: Final = 64
 _PIECE_BYTES: Final = 64 * KIB
 _PAUSE: Final = LastInChunk(b" ")
@@ -58,7 +59,7 @@ def _stream_dict(state: DictState) -> Iterator[bytes]:
 
 
 def _join(
-    opening: str, items: Iterable[Any], encode: Callable[[Any], str], closing: str
+    opening: str, items: Iterable[T], encode: Callable[[T], str], closing: str
 ) -> Iterator[bytes]:
     text = bytearray(opening.encode())
     for number, item in enumerate(items):
