@@ -1,6 +1,8 @@
 """Events that concern every connection are spread over iterations of the member's loop."""
 
 import asyncio
+import gc
+import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -30,7 +32,7 @@ def calls_per_iteration(method: str) -> Iterator[list[int]]:
         nonlocal is_counting
         is_counting = False
 
-    def count(stream: Stream) -> Any:
+    def count(stream: Stream, *arguments: object) -> Any:
         nonlocal is_counting
         if not is_counting:
             is_counting = True
@@ -40,7 +42,7 @@ def calls_per_iteration(method: str) -> Iterator[list[int]]:
             loop.call_soon(end_iteration)
             loop._ready.rotate(1)
         counts[-1] += 1
-        return original(stream)
+        return original(stream, *arguments)
 
     with (
         patch.object(Stream, method, count),
@@ -87,3 +89,30 @@ async def test_clients_that_leave_together_are_closed_gradually(members: Members
         await until(lambda: not gateway.connections)
     assert max(counts) <= PER_TURN and sum(counts) == CROWD
     assert not gateway.member.expiry.connected
+
+
+@on_members(1)
+async def test_burst_of_requests_is_read_gradually(members: Members) -> None:
+    gateway, clients = await connect_crowd(members)
+    gateway._reads = 0
+    with calls_per_iteration("receive") as counts:
+        requests = [each.read("Counter", b"visits", "get") for each in clients]
+        for client, request in zip(clients, requests, strict=True):
+            assert await client.answer(request) == 0
+    assert max(counts) <= 2 * PER_TURN < CROWD  # those that have queued, and new ones
+
+
+@on_members(1)
+async def test_crowd_is_hidden_from_the_collector_and_does_not_leak(members: Members) -> None:
+    with patch.object(budget, "VISIBLE_CONNECTIONS_MAX", PER_TURN):
+        gateway, clients = await connect_crowd(members)
+    assert sum(map(gc.is_tracked, gateway.connections)) == PER_TURN
+    parts = [weakref.ref(x) for c in gateway.connections for x in (c, c.stream, c.reads, c.writes)]
+    for client in clients:
+        client.read("Dict", b"items", "changes", "", 1, 0, None)
+        await client.answer(client.write("Counter", b"visits", "add", 1))
+    RawClient.close_all()
+    await until(lambda: not gateway.connections)
+    await asyncio.sleep(1)
+    gc.collect()  # it may find cycles that refer to them, but none that they are a part of
+    assert not any(each() for each in parts)

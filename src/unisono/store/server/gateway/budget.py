@@ -37,10 +37,13 @@ ACCEPTS_PER_TURN_MAX: Final = 64
 # -- requests --------------------------------------------------------------------------------------
 CONNECTIONS_MAX: Final = 4_096
 CONNECTIONS_PER_TURN_MAX: Final = 256
-"""How many are sent pending output, or are dismissed, in one iteration of the loop.
+"""How many are read, are sent pending output, or are dismissed, in one iteration of the loop.
 
-A new primary or a revocation concerns all of them, which would keep the ring waiting.
+A burst of requests, a new primary or a revocation concerns all of them, which would keep the ring
+waiting.
 """
+VISIBLE_CONNECTIONS_MAX: Final = 256
+"""The number from which new ones are hidden from the garbage collector."""
 SESSION_SECONDS: Final = 0.0005
 """The CPU time that is charged for committing the start and the end of a session."""
 REQUESTS_IN_FLIGHT_MAX: Final = 8

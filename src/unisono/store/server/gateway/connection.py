@@ -42,6 +42,7 @@ from unisono.store.server.gateway.host import Host
 from unisono.store.server.gateway.writes import Writes
 from unisono.store.server.queries import Query, find_handler
 from unisono.store.server.watches import Waiters, complete, release_all
+from unisono.store.state import heap
 from unisono.store.wire import messages
 from unisono.store.wire.calls import Need
 from unisono.store.wire.payloads import encode_error, encode_value
@@ -104,6 +105,16 @@ class Connection:
         requests = self.reads.count + self.writes.count + self.writes.renewals
         return bool(requests or self.buffered_bytes)
 
+    def hide(self) -> None:
+        """Spare a full garbage collection the visit, which takes 100 ms for 4,000 connections.
+
+        `_dismantle` breaks the cycles through these objects, which would leak otherwise.
+        """
+        reads = self.reads
+        parts = self, self.stream, self.writes, self.client, self._budget, reads
+        for part in *parts, reads.behind_writes, reads.ready, reads.woken:
+            heap.new_block(part)
+
     def guard(self) -> PeerGuard:
         """Return a context manager that closes the connection after an unexpected exception."""
         return PeerGuard(self._name, self.close)
@@ -144,7 +155,7 @@ class Connection:
         if self._has_input:
             self.stream.set_reading(is_reading=False)
         else:
-            self.serve(is_readable=True)
+            self.host.on_readable(self)
 
     def wake(self) -> None:
         """Serve the client now, or soon if more of its replies may follow.
@@ -166,7 +177,7 @@ class Connection:
         stream, reads, stopwatch = self.stream, self.reads, self.host.stopwatch
         started_at, self._is_serving = stopwatch.start(), True
         with self.guard():
-            if is_readable:
+            if is_readable and not self._has_input:
                 self._has_input, reads.batch = stream.receive(self.host.read_buffer), None
                 if not self._has_input:
                     self._on_disconnected()

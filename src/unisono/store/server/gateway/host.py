@@ -32,6 +32,9 @@ class Host(Protocol[C_contra]):
     is_stopping: bool
     closing: int
 
+    def on_readable(self, connection: C_contra) -> None:
+        """Have `connection.serve` read, now or once it is that connection's turn."""
+
     def expedite(self, connection: C_contra) -> None:
         """Arrange for `connection.serve` to be called."""
 

@@ -76,7 +76,10 @@ class Gateway:
         self._own_identity: Identity[Connection] = Identity(
             EMBEDDED_NAME, Demand(), is_privileged=True
         )
-        self._urgent: dict[Connection, None] = {}
+        self._urgent: dict[Connection, bool] = {}
+        """The connections that wait to be served, and whether each is readable."""
+        self._reads = 0
+        """No fewer than have been read in this iteration of the loop."""
         self._unchecked_bytes = 0
         self.is_stopping = False
         self.closing = 0
@@ -183,6 +186,8 @@ class Gateway:
             next(reversed(largest.connections)).refuse(CsError.NO_RESOURCES, reason)
         connection = Connection(self, stream, identity, client)
         self.connections[connection] = identity.connections[connection] = None
+        if len(self.connections) > budget.VISIBLE_CONNECTIONS_MAX:
+            connection.hide()
         self._schedule_liveness()
 
     def dial(self) -> Socket:
@@ -270,13 +275,24 @@ class Gateway:
                 with connection.guard():
                     connection.on_status()
 
-    # -- output ------------------------------------------------------------------------------------
+    # -- input and output --------------------------------------------------------------------------
+
+    def on_readable(self, connection: Connection) -> None:
+        """Serve a connection that has input. It has to queue if many others have just had some."""
+        if self._reads >= budget.CONNECTIONS_PER_TURN_MAX:
+            self.expedite(connection)
+            self._urgent[connection] = True
+            return
+        self._reads += 1
+        if self._reads == budget.CONNECTIONS_PER_TURN_MAX // 2:  # not for each, since it has a cost
+            self._loop.call_soon(setattr, self, "_reads", 0)
+        connection.serve(is_readable=True)
 
     def expedite(self, connection: Connection) -> None:
         """Serve a connection as soon as the current batch of entries has been executed."""
         if not self._urgent:
             self._loop.call_soon(self._serve_urgent)
-        self._urgent[connection] = None
+        self._urgent.setdefault(connection, False)
 
     def on_backlog(self, size: int) -> None:
         """Record that a long queue of output has grown. This may close any connection."""
@@ -291,11 +307,12 @@ class Gateway:
             connection.close("the member has run out of buffer space")
 
     def _serve_urgent(self) -> None:
-        urgent, self._urgent = self._urgent, {}
-        for connection in islice(urgent, budget.CONNECTIONS_PER_TURN_MAX, None):
-            self.expedite(connection)
-        for connection in islice(urgent, budget.CONNECTIONS_PER_TURN_MAX):
-            connection.serve()
+        waiting = iter(self._urgent.items())
+        first, self._urgent = [*islice(waiting, budget.CONNECTIONS_PER_TURN_MAX)], dict(waiting)
+        if self._urgent:
+            self._loop.call_soon(self._serve_urgent)
+        for connection, is_readable in first:
+            connection.serve(is_readable=is_readable)
 
 
 def _turn_away(stream: Socket, code: CsError, reason: str) -> None:
