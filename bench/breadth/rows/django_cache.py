@@ -54,6 +54,7 @@ def django_single(lab: Lab, n: int) -> None:
     for system, cache in django_caches(lab, MAX_BYTES=(n + 1500) * 240):
         for batch in batches(n):
             cache.set_many({key(i): VALUE for i in batch})
+        lab.wait_until_idle()  # the members are still starting the timers of those keys
         engine = import_module(
             "unisono.contrib.django"
             if system == "unisono"

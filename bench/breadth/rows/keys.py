@@ -98,6 +98,7 @@ def multi(lab: Lab, n: int) -> None:
 def multi_pages(lab: Lab, n: int) -> None:
     """One `get_many` of `n` values of 4 kB, which takes many pages."""
     table, keys = lab.fill("d", n, bytes(4000), 200), [*map(key, range(n))]
+    lab.wait_until_idle()  # only the larger fill is followed by a checkpoint
     with lab.timed("get_many of 4 kB values, per key", 3 * n):
         for _ in range(3):
             assert len(table.get_many(keys)) == n

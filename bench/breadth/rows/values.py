@@ -14,6 +14,7 @@ async def large_values(lab: Lab, n: int) -> None:
         for i in range(count):
             table.set(key(i % 20), data)
         lab.settle()
+    lab.wait_until_idle()
     with lab.timed("get, per MB", count * n / 1e6):
         for i in range(count):
             assert len(table.get(key(i % 20))) == n
