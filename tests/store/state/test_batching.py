@@ -12,7 +12,8 @@ from tests.store.support.lab import NAME, Requests, list_events, run_alone
 from unisono import Dict
 from unisono._base.limits import KIB
 from unisono.store.limits import OBJECT_BYTES, QUOTA_BYTES
-from unisono.store.state import commands, dictionary
+from unisono.store.state import commands, dictionary, tables
+from unisono.store.state.leases import LeaseTable
 from unisono.store.state.operations import SetQuota
 from unisono.store.wire import payloads
 from unisono.store.wire.plain_values import encode
@@ -76,6 +77,34 @@ def test_comparison_detects_a_quota_that_is_checked_once(monkeypatch: pytest.Mon
     monkeypatch.setattr(commands, "BATCH_GROWTH_BYTES_MAX", 0)
     with pytest.raises(AssertionError):
         [*map(compare, range(20))]
+
+
+def test_run_of_additions_is_one_step(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tables, "PAGE_ENTRIES_MAX", 8)
+    members = Random(1).choices([*map(str, range(90)), b"\1", b"\0", "\0"], k=200)
+    calls, batched, single = [("add", each) for each in members], Requests(), Requests()
+    expected = [single.call(call, kind="Set")[0] for call in calls]
+    with monkeypatch.context() as patch:
+        patch.delattr(tables.Table, "insert")
+        assert batched.call(*calls, kind="Set") == expected
+    states = [log.catalogs[0].read_builtin("Set", NAME) for log in (batched, single)]
+    assert [*states[0].snapshot()] == [*states[1].snapshot()]
+    assert batched.call(("add", "x"), ("add", 1), kind="Set") == [True, "UsageError"]
+
+
+@pytest.mark.parametrize(("level", "order"), [(5, "cxab"), (6, "abcx")])
+def test_keys_leave_in_order_from_level_6_and_are_reported_as_named(
+    monkeypatch: pytest.MonkeyPatch, level: int, order: str
+) -> None:
+    state, discard, seen = dictionary.DictState(LeaseTable([]), 0), tables.Table.discard_many, []
+    monkeypatch.setattr(tables.Table, "discard_many", lambda *x: seen.append(x[1]) or discard(*x))
+    runs: list[Any] = [
+        ("update", 1, [dict.fromkeys("abc", b"1")]),
+        ("transaction", 4, [{}, {}, {}, dict.fromkeys("cxab")]),
+    ]
+    state.run_commands(commands.CommandContext(1, 0), runs, level, QUOTA_BYTES)
+    assert seen == [[*order]]
+    assert state.history.read_group(state.history.revision - 1).removed == [*"cab"]
 
 
 def test_later_write_makes_no_room_for_an_earlier_one() -> None:

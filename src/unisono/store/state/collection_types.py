@@ -47,7 +47,12 @@ class SetState(ObjectState):
         check_stored_key(start)
         return as_row((*self._items.read_page(check_prefix(prefix), start), 0))
 
-    @command(SetCalls.add)
+    def _add_all(self, members: list[StoredKey]) -> list[bool]:
+        if not {*map(type, members)} <= {str, bytes} or self._context.is_full:
+            raise UsageError("each command has to be checked")
+        return self._items.add_many(members)
+
+    @command(SetCalls.add, bulk=_add_all)
     def add(self, member: StoredKey) -> bool:
         """Add an element, and return True if it was absent."""
         check_stored_key(member)

@@ -95,6 +95,8 @@ _CREATED: Final = TIMER_COLUMNS
 _PINNED: Final = 1 << 63
 """Is added to that column while a key has a lease, so that a search for victims never meets it."""
 _GENERATIONS: Final = 4
+_SORTED_REMOVAL_LEVEL: Final = 6
+"""From here on, a command's keys leave their pages in order, which is faster but merges others."""
 _LEASE: Final = TIMER_COLUMNS - 1
 """The column with the lease of a key that has no timer. No key has both."""
 _REVISION: Final = Struct("<Q")
@@ -556,12 +558,16 @@ class DictState(ObjectState):
 
     def _discard(self, keys: Sequence[StoredKey]) -> Sequence[StoredKey]:
         """Remove keys, and return those that existed."""
-        (missing, cells), width = self._items.discard_many(keys), self._items.width
+        order = keys
+        if self._context.level >= _SORTED_REMOVAL_LEVEL and {*map(type, keys)} == {str}:
+            order = sorted(keys)
+        (missing, cells), width = self._items.discard_many(order), self._items.width
         if missing:
-            keys = [*filterfalse({*missing}.__contains__, keys)]
+            is_missing = {*missing}.__contains__
+            keys, order = [*filterfalse(is_missing, keys)], [*filterfalse(is_missing, order)]
         self.timers.on_deleted(cells)
         by_lease: dict[int, list[StoredKey]] = {}
-        for index, key in enumerate(keys if self._leased.size_bytes else ()):
+        for index, key in enumerate(order if self._leased.size_bytes else ()):
             if lease := _find_lease(cells[index * width : (index + 1) * width]):
                 by_lease.setdefault(lease, []).append(key)
         for lease, own in by_lease.items():

@@ -81,6 +81,8 @@ class _Ranking:
         """The pages whose minimum may have changed, or that may be gone."""
 
     def move(self, bound: bytes, minimum: int) -> None:
+        if self.minima.get(bound, UNSET) == minimum:  # keys that were written together share it
+            return
         if (old := self.minima.pop(bound, UNSET)) != UNSET:
             self.order.remove((old, bound))
         if minimum != UNSET:
@@ -512,6 +514,22 @@ class KeyTable(Table[StoredKey]):
         if 1 in data:
             data = data.replace(b"\1\1", b"\0").replace(b"\1\2", b"\1")
         return data[1:] if data >= _AFTER_STRINGS else data.decode("utf-8", "surrogatepass")
+
+    def add_many(self, keys: list[StoredKey]) -> list[bool]:
+        """Add keys to a table without values and columns, and return whether each was missing."""
+        bounds, pages, added, results = self._bounds, self._pages, list[StoredKey](), []
+        self._journal.undo.append((Table.delete_many, self, added))
+        self._last_key = _NO_KEY
+        for key, head in zip(keys, self.pack_many(keys), strict=True):
+            entries = pages[number := bisect_right(bounds, head) - 1].entries
+            index = bisect_left(entries, head)
+            results.append(is_missing := index == len(entries) or entries[index] != head)
+            if is_missing:
+                self._open_page(number).entries.insert(index, head)
+                added.append(key)
+                self._count += 1
+                self._resize(number, len(head))
+        return results
 
     def scan_items(
         self, prefix: str, start: str, bytes_max: int

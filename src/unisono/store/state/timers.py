@@ -189,11 +189,11 @@ class Timers(Tracked, Clock, Generic[K]):
     def on_deleted(self, cells: Sequence[int]) -> None:
         """Cancel the timers in the columns that `Table.delete_many` has returned."""
         if self.count:
-            width = self._table.width
-            pairs = zip(cells[DUE::width], cells[SERIAL::width], strict=True)
-            timers = {serial: due for due, serial in pairs if serial != UNSET}
-            self._unstarted.delete_many([each for each, due in timers.items() if due == UNSET])
-            self.count -= len(timers)
+            dues, serials = cells[DUE :: self._table.width], cells[SERIAL :: self._table.width]
+            if dues.count(UNSET) > (without := serials.count(UNSET)):
+                pairs = zip(dues, serials, strict=True)
+                self._unstarted.delete_many([x for due, x in pairs if due == UNSET != x])
+            self.count -= len(serials) - without
 
     def reset(self, table: Table[K]) -> None:
         """Cancel all timers in constant time, and continue with an empty table."""

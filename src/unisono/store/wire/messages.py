@@ -27,6 +27,7 @@ FRAME_BYTES_MAX: Final = MIB + 4 * KIB
 """Maximum size of a frame from a client."""
 REPLY_FRAME_BYTES_MAX: Final = RESULT_BYTES_MAX + MIB
 """Maximum size of a frame from a member. A batch of small commands may return large values."""
+_COPIED_BYTES_MAX: Final = 16 * KIB
 NAME_BYTES_MAX: Final = KIB
 FENCES_MAX: Final = 256
 SECRET_BYTES: Final = 32
@@ -240,7 +241,10 @@ def _take(decoder: msgpack.Decoder[T], bytes_max: int, received: bytearray) -> T
     if end > len(received):
         return None
     try:
-        message = decoder.decode(received[LENGTH_BYTES:end])
+        # A large copy would take fresh pages from the kernel. A small one is cheaper than a view.
+        message = decoder.decode(
+            (received if end < _COPIED_BYTES_MAX else memoryview(received))[LENGTH_BYTES:end]
+        )
     except (DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise WireError(f"malformed message: {error}") from error
     del received[:end]
