@@ -47,7 +47,7 @@ class JobIndexes:
     __slots__ = ("_by_start", "_dead_keys", "_lanes", "_ranks", "counts", "moved", "tickets")
 
     def __init__(self) -> None:
-        self._lanes: list[dict[int, SortedList]] = [{} for _ in JOB_STATES]
+        self._lanes: list[dict[int, SortedList[int]]] = [{} for _ in JOB_STATES]
         """The places of waiting jobs and the IDs of the others. Only ready ones have priorities."""
         self.moved: dict[int, int] = containers.get().new_dict()
         """The waiting jobs whose place is not their ID, by place."""
@@ -56,9 +56,9 @@ class JobIndexes:
         """The reserved jobs, by lease and ticket."""
         self._ranks: dict[int, int] = {}
         """For each reserved job whose start is known, that time and its ID in one number."""
-        self._by_start = SortedList()
+        self._by_start: SortedList[int] = SortedList()
         """The same numbers."""
-        self._dead_keys = SortedList()
+        self._dead_keys: SortedList[bytes] = SortedList()
         """The result of `_rank_dead` for each failed job that has a key."""
 
     def list_lanes(self, state: int, start: int = 0) -> Iterator[Iterator[int]]:

@@ -28,7 +28,7 @@ from unisono.store.state.collection_types import CounterState, SetState
 from unisono.store.state.commands import ImageLoader, ObjectState
 from unisono.store.state.containers import containers
 from unisono.store.state.dictionary import DictState
-from unisono.store.state.job_indexes import JobCounts
+from unisono.store.state.job_indexes import JobCounts, RunningJob
 from unisono.store.state.job_queue import QueueState
 from unisono.store.state.leases import LeaseTable
 from unisono.store.state.store_clock import Schedule, StoreClock, plan_visit
@@ -127,7 +127,7 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
     def __init__(self, leases: LeaseTable) -> None:
         self.running: dict[bytes, CatalogObject] = containers.get().new_directory()
         """The objects that are not packed. They include all that have their own clock."""
-        self.names = SortedList()
+        self.names: SortedList[bytes] = SortedList()
         self.queues = QueueIndex()
         self.clock = StoreClock()
         self.history_bytes = 0
@@ -136,7 +136,7 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
         self._leases = leases
         self._packed: dict[bytes, bytes] = containers.get().new_dict()
         self._cache: OrderedDict[bytes, None] = OrderedDict()
-        self._histories = SortedList()
+        self._histories: SortedList[bytes] = SortedList()
         """The epoch and name of each object that has a watch history."""
         self._images: list[ref[_Image]] = []
 
@@ -350,12 +350,13 @@ class QueueIndex:
         self.failures = 0
         """This includes deleted queues, since Prometheus takes any decrease for a reset to 0."""
         self._ready = self._delayed = self._reserved = self._dead = 0
-        self._names, self._with_dead = SortedList(), SortedList()
-        self._by_age = SortedList()
+        self._names: SortedList[bytes] = SortedList()
+        self._with_dead: SortedList[bytes] = SortedList()
+        self._by_age: SortedList[bytes] = SortedList()
         """The due time and name of each queue that has a ready job."""
-        self._by_depth = SortedList()
+        self._by_depth: SortedList[bytes] = SortedList()
         """The same queues, first those with the most ready jobs."""
-        self._by_start = SortedList()
+        self._by_start: SortedList[tuple[RunningJob, bytes]] = SortedList()
         """The `JobCounts.oldest` and the name of each queue that has one."""
 
     def update(self, name: bytes, old: JobCounts | None, new: JobCounts | None) -> None:
@@ -399,7 +400,7 @@ class QueueIndex:
     def select(self, prefixes: tuple[bytes, ...], count: int) -> list[bytes]:
         """Return up to `count` names with one of `prefixes`, first those that need attention."""
 
-        def list_first(ranking: SortedList) -> Iterator[bytes]:
+        def list_first(ranking: SortedList[bytes]) -> Iterator[bytes]:
             names = (key[_RANK_BYTES:] for key in islice(ranking.starting_at(b""), count))
             return (name for name in names if name.startswith(prefixes))
 
@@ -417,7 +418,7 @@ def _rank_depth(ready: int, name: bytes) -> bytes:
     return (-ready).to_bytes(_RANK_BYTES, signed=True) + name
 
 
-def _list_matches(names: SortedList, prefixes: tuple[bytes, ...]) -> Iterator[bytes]:
+def _list_matches(names: SortedList[bytes], prefixes: tuple[bytes, ...]) -> Iterator[bytes]:
     for prefix in prefixes:
         yield from takewhile(methodcaller("startswith", prefix), names.starting_at(prefix))
 
@@ -441,7 +442,7 @@ class _Image:
         self._start = b""
         """A lower bound on the names that have not been read."""
         self._originals: dict[bytes, bytes | Iterable[bytes]] = {}
-        self._preserved = SortedList()
+        self._preserved: SortedList[bytes] = SortedList()
         """The names that have been in `_originals`, some of which the table no longer has."""
 
     def preserve(self, name: bytes) -> None:

@@ -49,7 +49,7 @@ class _Agenda:
     """The names of objects in the order of a number, unless that is UNSET."""
 
     def __init__(self) -> None:
-        self.keys = SortedList()
+        self.keys: SortedList[bytes] = SortedList()
 
     def move(self, name: bytes, old: int, new: int) -> None:
         if old != new and old != UNSET:

@@ -27,7 +27,7 @@ from heapq import heappop, heappush
 from itertools import chain, islice, takewhile
 from operator import add, attrgetter, methodcaller
 from struct import Struct as Layout
-from typing import Any, Final, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar, cast
 
 from msgspec import Struct
 
@@ -38,7 +38,11 @@ from unisono.store.state.tracked_values import Collection, Journal
 from unisono.store.wire.keys import StoredKey
 from unisono.store.wire.plain_values import encode
 
+if TYPE_CHECKING:
+    from _typeshed import SupportsRichComparison
+
 K = TypeVar("K")
+Item = TypeVar("Item", bound="SupportsRichComparison")
 
 PAGE_ENTRIES_MAX: Final = 128
 BLOCK_ITEMS_MAX: Final = 1_024
@@ -76,7 +80,7 @@ class _Ranking:
 
     def __init__(self) -> None:
         self.minima: dict[bytes, int] = containers.get().new_dict()
-        self.order = SortedList()
+        self.order: SortedList[tuple[int, bytes]] = SortedList()
         self.stale: set[bytes] = set()
         """The pages whose minimum may have changed, or that may be gone."""
 
@@ -657,7 +661,7 @@ class NumberTable(Table[int]):
             self._resize(number, sum(map(len, new)) - sum(map(len, old)))
 
 
-class SortedList:
+class SortedList(Generic[Item]):
     """Distinct, mutually comparable items in ascending order. They must not refer to the list.
 
     It is a list of short sorted lists, so that updates take little time at any size.
@@ -666,14 +670,14 @@ class SortedList:
     __slots__ = ("_blocks", "_bounds")
 
     def __init__(self) -> None:
-        self._blocks: list[list[Any]] = containers.get().new_blocks([])
-        self._bounds: list[Any] = []
+        self._blocks: list[list[Item]] = containers.get().new_blocks([])
+        self._bounds: list[Item] = []
         """For each block but the last, an upper bound that is below all items of the next one."""
 
     def __bool__(self) -> bool:
         return bool(self._bounds or self._blocks[0])
 
-    def add(self, item: Any) -> None:
+    def add(self, item: Item) -> None:
         """Insert an item that is not in the list."""
         number = bisect_left(self._bounds, item)
         block = self._blocks[number]
@@ -683,7 +687,7 @@ class SortedList:
             self._blocks[number : number + 1] = new_block(block[:half]), new_block(block[half:])
             self._bounds.insert(number, block[half - 1])
 
-    def remove(self, item: Any) -> None:
+    def remove(self, item: Item) -> None:
         """Remove an item that is in the list."""
         number = bisect_left(self._bounds, item)
         block = self._blocks[number]
@@ -691,7 +695,7 @@ class SortedList:
         if not block and self._bounds:
             del self._blocks[number], self._bounds[min(number, len(self._bounds) - 1)]
 
-    def add_many(self, items: list[Any]) -> None:
+    def add_many(self, items: list[Item]) -> None:
         """Insert one or more ascending, new items, in one step if they will be adjacent."""
         number = bisect_left(self._bounds, items[0])
         block = self._blocks[number]
@@ -704,7 +708,7 @@ class SortedList:
             for item in items:
                 self.add(item)
 
-    def remove_many(self, items: list[Any]) -> None:
+    def remove_many(self, items: list[Item]) -> None:
         """Remove items that are in the list, in one step if they are adjacent and ascending."""
         if len(items) > 1:
             block = self._blocks[bisect_left(self._bounds, items[0])]
@@ -715,7 +719,7 @@ class SortedList:
         for item in items:
             self.remove(item)
 
-    def starting_at(self, low: Any) -> Iterator[Any]:
+    def starting_at(self, low: Item | tuple[()]) -> Iterator[Item]:
         """Iterate over the items that are not less than `low`. The list must not change."""
         number = bisect_left(self._bounds, low)
         block = self._blocks[number]
