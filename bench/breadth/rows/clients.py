@@ -189,12 +189,12 @@ async def crowd(lab: Lab, n: int) -> None:
             stack.enter_context(blocking.connect(x, **PATIENT)) for x in lab.cluster.sockets
         ]
         rss = lab.resident_bytes()
-        with lab.timed(step := "connect and write, TLS", remote):
-            connections = await lab.connect(stack, remote, lease=CROWD_LEASE, **tls)
-        idle = {step: remote / 2}
         with lab.timed(step := "connect and write, Unix socket", n - remote):
-            connections += await lab.connect(stack, n - remote, lease=CROWD_LEASE)
-        idle[step] = (remote + n) / 2
+            connections = await lab.connect(stack, n - remote, lease=CROWD_LEASE)
+        idle = {step: (n - remote) / 2}
+        with lab.timed(step := "connect and write, TLS", remote):
+            connections += await lab.connect(stack, remote, lease=CROWD_LEASE, **tls)
+        idle[step] = n - remote / 2
         lab.note("memory of a client in its member", bytes=(lab.resident_bytes() - rss) / (n / 3))
         tables = [await each.open("d", unisono.Dict) for each in connections]
         with lab.timed(upkeep := "upkeep, per idle client and second", PING_SECONDS * n):
