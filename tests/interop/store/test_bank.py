@@ -4,8 +4,10 @@ import asyncio
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import closing
+from itertools import product
 from pathlib import Path
 from select import select
 from tempfile import TemporaryDirectory
@@ -16,15 +18,16 @@ import unisono
 from tests.rigs.namespaces.network import Network
 from tests.rigs.processes.members import UNISONO, command
 from tests.rigs.processes.programs import Process
-from tests.store.bank import bank
+from tests.store.bank import bank, blocking_worker
 from unisono.cli.demo.local_cluster import make_key
 
 LEASE_SECONDS = 12
 """More than the default lease of a connection."""
+WORKERS = {"asyncio": bank, "blocking": blocking_worker}
 
 
 class Hosts:
-    """Each runs a member and a worker with their default settings."""
+    """Each runs a member and a worker of each API, with their default settings."""
 
     def __init__(self, network: Network, directory: Path) -> None:
         self._network, self._directory = network, directory
@@ -35,7 +38,7 @@ class Hosts:
         self.url = ",".join(f"unix:{directory}/{host}.sock" for host in network.numbers)
         self.log = directory / "log"
         self._members = {host: self._start_member(host) for host in network.numbers}
-        self._workers: dict[int, Process] = {}
+        self._workers: dict[tuple[int, str], Process] = {}
 
     def _start_member(self, host: int) -> Process:
         address = self._addresses[host - 1]
@@ -47,30 +50,33 @@ class Hosts:
             log=self.log,
         )
 
-    def _start_worker(self, host: int) -> None:
+    def _start_worker(self, host: int, api: str) -> None:
         variables = {
             "UNISONO_URL": "tls://" + ",".join(f"{each}:7001" for each in self._addresses),
             "UNISONO_CREDENTIALS": str(self._credentials),
+            "PYTHONPATH": str(Path(__file__).parents[3]),
         }
-        self._workers[host] = self._network.host(host).start(
-            *(sys.executable, bank.__file__),
+        self._workers[host, api] = self._network.host(host).start(
+            *(sys.executable, "-m", WORKERS[api].__name__),
             variables=variables,
             log=self.log,
             stdout=subprocess.PIPE,
             bufsize=0,
         )
 
-    def _find_committer(self, kind: str) -> int:
+    def _find_committer(self, api: str, kind: str) -> int:
         """Return the host of a worker that is just about to commit."""
-        hosts = {process.stdout: host for host, process in self._workers.items()}
+        hosts = {process.stdout: host for (host, _), process in self._workers.items()}
         while ready := select([*hosts], [], [], 0)[0]:
             assert all(pipe.read(65_536) for pipe in ready), "a worker has exited"
+        end = time.monotonic() + 60
         while True:
+            assert time.monotonic() < end, f"no {api} worker makes progress"
             ready = select([*hosts], [], [], 60)[0]
             assert ready, "no worker makes progress"
             lines = ready[0].read(65_536)
             assert lines, "a worker has exited"
-            if kind.encode() in lines:
+            if f"{api} {kind}".encode() in lines:
                 return hosts[ready[0]]
 
     async def _freeze(self, process: Process) -> None:
@@ -79,17 +85,18 @@ class Hosts:
         process.send_signal(signal.SIGCONT)
 
     async def disturb(self) -> None:
-        async def find(kind: str = "consumed") -> int:
+        async def find(api: str = "asyncio", kind: str = "consumed") -> int:
             await asyncio.sleep(1)
-            return await asyncio.to_thread(self._find_committer, kind)
+            return await asyncio.to_thread(self._find_committer, api, kind)
 
-        for host in self._network.numbers:
-            self._start_worker(host)
-        for kind in bank.COMMITS:
-            await self._freeze(self._workers[await find(kind)])
-        for _ in range(3):
-            self._workers[host := await find()].kill()
-            self._start_worker(host)
+        for host, api in product(self._network.numbers, WORKERS):
+            self._start_worker(host, api)
+        for api, kind in product(WORKERS, bank.COMMITS):
+            await self._freeze(self._workers[await find(api, kind), api])
+        for api in [*WORKERS] * 3:
+            host = await find(api)
+            self._workers[host, api].kill()
+            self._start_worker(host, api)
         await self._freeze(self._members[await find()])
         self._network.partition(await find())
         await asyncio.sleep(LEASE_SECONDS)

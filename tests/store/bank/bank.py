@@ -1,6 +1,6 @@
 """A bank that relies on transactions alone: no handler checks whether its job has run before.
 
-Run as a program, it is one worker, which prints a line just before each commit.
+Run as a program, it is one worker, which prints `asyncio KIND` just before each commit.
 """
 
 import asyncio
@@ -31,6 +31,7 @@ COMMITS = "taken", "statement", "consumed"
 """The kinds of commit at which faults aim."""
 RECEIPTS_MAX = 2
 """So few that the last step of a transfer is often refused."""
+PREFETCH = 8
 OUTAGES = Unavailable, CommitUnknown
 
 
@@ -39,6 +40,11 @@ class Transfer(NamedTuple):
     amount: int
     source: tuple[str, str]
     target: tuple[str, str]
+
+    def list_changes(self) -> list[tuple[str, str, int]]:
+        """Return each branch and key, and what is added to it."""
+        sides = (self.source, -self.amount), (self.target, self.amount)
+        return [(branch, key, n) for (branch, account), n in sides for key in (account, TOTAL)]
 
 
 class Bank:
@@ -64,7 +70,7 @@ class Worker:
     async def run(self) -> None:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._bank.transfers.consume(self._transfer))
-            tasks.create_task(self._bank.receipts.consume(self._mail))
+            tasks.create_task(self._bank.receipts.consume(self._mail, prefetch=PREFETCH))
             tasks.create_task(self._take_transfers())
             tasks.create_task(self._number_statements())
 
@@ -83,14 +89,13 @@ class Worker:
     async def _try_transfer(
         self, job: Job[Transfer], kind: str, *tolerated: type[Exception]
     ) -> bool:
-        bank, (number, amount, source, target) = self._bank, job.value
+        bank = self._bank
         with suppress(Conflict, QuotaExceeded, *tolerated):
             async with bank.cluster.transaction() as tx:
-                for (branch, account), change in (source, -amount), (target, amount):
-                    for key in account, TOTAL:
-                        balances = bank.branches[branch]
-                        tx.set(balances, key, await tx.get(balances, key, 0) + change)
-                tx.put(bank.receipts, number)
+                for branch, key, change in job.value.list_changes():
+                    balances = bank.branches[branch]
+                    tx.set(balances, key, await tx.get(balances, key, 0) + change)
+                tx.put(bank.receipts, job.value.number)
                 tx.acknowledge(job)
                 await self._stall(kind)
             return True
@@ -130,15 +135,18 @@ class Customer:
     async def run(self, faults: Awaitable[None], *, pause: float, patience: float) -> None:
         """Order transfers until the faults are over. All must finish within `patience` seconds."""
         await self._bank.receipts.set_limits(jobs_max=RECEIPTS_MAX)
+        for branch in self._bank.branches.values():
+            await branch.set(TOTAL, 0)
         watches = [await each.watch() for each in self._bank.branches.values()]
         async with asyncio.TaskGroup() as tasks:
             disturbing = asyncio.ensure_future(faults)
             try:
                 watchers = [tasks.create_task(self._watch(each)) for each in watches]
                 while not disturbing.done():
-                    await self._order()
-                    with suppress(Conflict, *OUTAGES):
-                        await self._audit()
+                    for step in self._bounce, self._audit:
+                        with suppress(Conflict, *OUTAGES):
+                            await step()
+                    await self._order(patience)
                     await asyncio.sleep(self._random.uniform(0, 2 * pause))
                 await disturbing
             finally:
@@ -148,19 +156,27 @@ class Customer:
                 task.cancel()
         await self._check_books()
 
-    async def _order(self) -> None:
+    async def _order(self, patience: float) -> None:
         bank, random = self._bank, self._random
         source, target = ((random.choice(BRANCHES), random.choice(ACCOUNTS)) for _ in range(2))
         transfer = Transfer(len(self._ordered), random.randrange(1, 10**6), source, target)
         self._ordered.append(transfer)
+        end = (now := asyncio.get_running_loop().time)() + patience
         with suppress(Conflict):  # an attempt that was in doubt has committed
             while True:
+                assert now() < end, "an order was never finished"
                 with suppress(*OUTAGES):
                     async with bank.cluster.transaction() as tx:
                         tx.require(bank.orders, transfer.number, 0)
                         tx.set(bank.orders, transfer.number, transfer)
                         tx.put(bank.transfers, transfer)
                     return
+
+    async def _bounce(self) -> None:
+        """Credit a branch in a transaction whose last part fails. It must leave no trace."""
+        async with self._bank.cluster.transaction() as tx:
+            tx.set(self._bank.branches[self._random.choice(BRANCHES)], TOTAL, 10**9)
+            tx.require(self._bank.orders, -1, 1)  # there is no such order
 
     async def _audit(self) -> None:
         async with self._bank.cluster.transaction() as tx:
@@ -206,7 +222,7 @@ class Customer:
 
 async def main() -> None:
     async def stall(kind: str) -> None:
-        sys.stdout.write(f"{kind}\n")
+        sys.stdout.write(f"asyncio {kind}\n")
         sys.stdout.flush()
         await asyncio.sleep(0.02)
 

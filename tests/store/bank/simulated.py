@@ -12,6 +12,8 @@ from unisono.testing import Cluster, Process
 
 FAULTS = ("crash", "freeze", "kill", "kill_all", "pause", "break", "isolate", "split")
 PATIENCE_SECONDS = 120
+FREEZE_SECONDS = 28
+"""More than a change of primary and a lease take together, so that the job moves."""
 
 
 class Run:
@@ -61,7 +63,7 @@ class Run:
             case "freeze":  # it neither renews its lease nor goes on, and then commits
                 self._awake[node].clear()
                 sim.partition([node], others)
-                await asyncio.sleep(12 + seconds)
+                await asyncio.sleep(FREEZE_SECONDS)
                 sim.heal()
                 self._awake[node].set()
             case "kill" | "kill_all":

@@ -9,6 +9,8 @@ from tests.store.bank import simulated
 from unisono.store.client.aio.transaction import Transaction
 from unisono.store.state import transactions
 from unisono.store.state.catalog import Catalog
+from unisono.store.state.commands import ObjectState
+from unisono.store.state.dictionary import DictState
 
 WRONG_BOOKS = "exactly once|not sent once|created or lost|never finished|half of a transfer"
 MUTANTS = {
@@ -17,6 +19,8 @@ MUTANTS = {
     "conflict is ignored": (WRONG_BOOKS, transactions, "_rehearse", "result is None", "False"),
     "read is not required": (WRONG_BOOKS, Transaction, "get", "self._require(", "slice("),
     "no rehearsal": (WRONG_BOOKS, transactions, "_rehearse", "in runs:", "in ():"),
+    "rehearsal stays": (WRONG_BOOKS, ObjectState, "rehearse", "self._journal.roll_back()", "pass"),
+    "Dict is changed": (WRONG_BOOKS, DictState, "_commit", "if context.is_rehearsal", "if False"),
     "no fence": ("number was repeated", Transaction, "_commit", "(*self._fences,)", "()"),
 }
 """The failure that the bank must report for each bug, and the arguments of its `Mutant`."""
@@ -40,6 +44,7 @@ def test_bank_finds_mutant(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
         pytest.raises((AssertionError, ExceptionGroup)) as caught,
     ):
         all(simulated.run(seed, ["freeze", "break"] * 2) for seed in range(10))
-    error = caught.value
-    wrapped = error if isinstance(error, ExceptionGroup) else ExceptionGroup("", [error])
-    assert re.search(failure, str(wrapped.exceptions[0])), error
+    first: BaseException = caught.value
+    while isinstance(first, ExceptionGroup):
+        first = first.exceptions[0]
+    assert re.search(failure, str(first)), caught.value
