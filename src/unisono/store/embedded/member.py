@@ -483,6 +483,8 @@ class DirectChannels:
     """
 
     def __init__(self, transmit: Transmit) -> None:
+        self.dropped = 0
+        """The number of datagrams that were malformed, or were for no open channel."""
         self._transmit = transmit
         self._receivers: dict[bytes, DirectReceiver] = {}
         self._batch: dict[bytes, DirectReceiver] = {}
@@ -500,6 +502,7 @@ class DirectChannels:
             _DATAGRAM_HEADER.unpack_from(data) if len(data) >= _DATAGRAM_HEADER.size else (b"", 0)
         )
         if (receiver := self._receivers.get(scope)) is None:
+            self.dropped += 1
             return
         self._batch[scope] = receiver
         receiver.on_datagram(data[_DATAGRAM_HEADER.size :], (source, pid))
