@@ -228,7 +228,7 @@ class NodeCore:
         self._has_more_work = False
         self._has_lease: bool | None = True
         self._is_calm = False
-        """Whether no client or message is waiting, and the services know that the lease holds."""
+        """Whether no client or message is waiting, and no change of the lease is being handled."""
         self._poll_at: Nanos | None = None
         """When to poll the clients' output queues next."""
         self._polled_at = -SLOW_CLIENT_POLL_NS
@@ -289,7 +289,9 @@ class NodeCore:
         On success the message is ordered, and the next `drain` returns its local deliveries and
         then its multicast. Otherwise return False; the caller must then use `submit`.
         """
-        if self._has_service_work or self._has_ring_work or self._effects or not self._is_calm:
+        if self._has_service_work or self._has_ring_work or self._effects:
+            return False
+        if not (self._is_calm and self._has_lease):
             return False
         effects = self._services.relay(client, message, self._ring.try_send, now)
         if effects is None:
@@ -345,7 +347,7 @@ class NodeCore:
         """Exchange events between the ring and the services, then return the pending effects."""
         if self._has_service_work:
             self._drain_services(now, is_last=True)
-        if self._has_ring_work and self._is_calm:
+        if self._has_ring_work and self._is_calm and self._has_lease:
             # Unless the services answer the ring, the lease and the back-pressure stay as they are.
             effects = self._ring.try_drain_all(now)
             self._has_ring_work = effects is None
@@ -583,7 +585,7 @@ class NodeCore:
         if self.paused or self._is_query_mode:
             self._update_query_mode(level)
         is_behind = self.paused or self._refused_in_sync or self.fair_queue.bytes_waiting
-        self._is_calm = self._has_lease is True and not (is_behind or self._has_more_work)
+        self._is_calm = not (is_behind or self._has_more_work)
 
     def _update_query_mode(self, level: float) -> None:
         """Keep answering queries during sync, unless messages are backed up."""
