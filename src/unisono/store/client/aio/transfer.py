@@ -9,7 +9,7 @@ With asyncio, several requests are in flight while a thread converts the next li
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
@@ -39,7 +39,6 @@ from unisono.store.wire.import_rows import DIFFERENT, NEW, POLICIES, SAME, selec
 
 if TYPE_CHECKING:
     from unisono.store.client.aio.session import Session
-    from unisono.store.state.catalog import ObjectInfo
 
 Progress: TypeAlias = Callable[[int, int], None]
 REQUESTS_IN_FLIGHT_MAX: Final = 16
@@ -59,7 +58,7 @@ def _cancel(*calls: Call[Any]) -> None:
 
 async def export_objects(
     session: Session,
-    objects: AsyncIterator[list[ObjectInfo]],
+    objects: AsyncIterator[Sequence[tuple[str, str, int]]],
     total: int,
     file: File,
     progress: Progress,

@@ -10,7 +10,7 @@ With asyncio, several requests are in flight while a thread converts the next li
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
@@ -40,7 +40,6 @@ from unisono.store.wire.import_rows import DIFFERENT, NEW, POLICIES, SAME, selec
 
 if TYPE_CHECKING:
     from unisono.store.client.sync.session import Session
-    from unisono.store.state.catalog import ObjectInfo
 
 Progress: TypeAlias = Callable[[int, int], None]
 REQUESTS_IN_FLIGHT_MAX: Final = 16
@@ -52,7 +51,7 @@ _CALLS: Final[dict[str, Any]] = {x.kind: x for x in (DictCalls, SetCalls, Counte
 
 def export_objects(
     session: Session,
-    objects: Iterator[list[ObjectInfo]],
+    objects: Iterator[Sequence[tuple[str, str, int]]],
     total: int,
     file: File,
     progress: Progress,
