@@ -10,6 +10,7 @@ from bench.breadth.data import VALUE, batches
 from bench.breadth.lab import BIN, PATIENT, SECONDS_MAX, Lab, each_of, row
 from tests.rigs.processes.programs import wait_until
 from tests.store.support.lab import NAME
+from unisono.store.server.member import VOLUME_POLL_SECONDS
 
 SAMPLE = 3_000
 """The number of objects that a step uses, which is more than a member keeps unpacked."""
@@ -30,6 +31,12 @@ def inspect_and_restart(lab: Lab, unit: str, count: float) -> None:
         end(backup)
         with lab.timed(f"{step} a member, per {unit}", count):
             lab.start_members(backup)
+
+
+def wait_until_freed(lab: Lab) -> None:
+    """Include the checkpoint after a deletion, which begins when a member next polls its volume."""
+    time.sleep(2 * VOLUME_POLL_SECONDS)
+    lab.wait_until_idle()
 
 
 async def use_objects(lab: Lab, n: int, value: object, ttl: int | None = None) -> None:
@@ -81,9 +88,9 @@ def large_dict(lab: Lab, n: int) -> None:
     lab.start()
     with lab.timed("update with new keys, per key", count := 100_000):
         items = lab.fill(NAME.decode(), count, 1)
-    with lab.timed("count a prefix"):
+    with lab.timed("count a prefix, per 1,000 keys", (count := items.count("k0")) / 1_000):
         items.count("k0")
-    with lab.timed("delete_prefix, per key", items.count("k0")):
+    with lab.timed("delete_prefix, per key", count):
         items.delete_prefix("k0")
         lab.settle()
     expiring = unisono.Put(1, ttl=1)
@@ -94,7 +101,7 @@ def large_dict(lab: Lab, n: int) -> None:
     inspect_and_restart(lab, "key", n)
     with lab.timed("clear, per key", items.count()):
         items.clear()
-        lab.wait_until_idle()
+        wait_until_freed(lab)
 
 
 @row(100, 1_000)
@@ -106,4 +113,4 @@ def refill(lab: Lab, n: int) -> None:
     inspect_and_restart(lab, "MB", n)
     with lab.timed("delete the Dict, per MB", n):
         lab.store.delete("d")
-        lab.wait_until_idle()
+        wait_until_freed(lab)
