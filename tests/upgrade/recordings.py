@@ -41,6 +41,7 @@ DAY_SECONDS: Final = 86_400
 CENTURY_SECONDS: Final = CENTURY_DAYS * DAY_SECONDS
 VALUES: Final = {"text": "é", 7: [1.5, None], ("a", 1): {"on": date(2020, 1, 2)}, b"": Decimal(3)}
 JOB_KEYS_LEVEL: Final = 5
+TRANSACTIONS_LEVEL: Final = 6
 ALL_USERS: Final = (ais.Entry(sum(ais.Right), everybody=True),)
 VM_UUID: Final = "6695eb01-f6a4-8304-79aa-97f2502e1060"
 OPERATIONS: Final = (b"snapshot", b"\0\xff", b"log")
@@ -114,7 +115,21 @@ def _fill_store(cluster: blocking.Cluster, part: str, level: int) -> None:
     jobs.put("delayed", delay=CENTURY_SECONDS)
     if level >= JOB_KEYS_LEVEL:
         jobs.put("keyed", key=("key", 1))
+    if level >= TRANSACTIONS_LEVEL:
+        _fill_outbox(cluster, part)
     cluster.admin.revoke(f"revoked-{part}")
+
+
+def _fill_outbox(cluster: blocking.Cluster, part: str) -> None:
+    """Finish a job with a transaction, and replace the job that it has queued."""
+    totals = cluster.open(f"{part}/totals", blocking.Dict)
+    outbox = cluster.open(f"{part}/outbox", blocking.Queue)
+    outbox.put(5)
+    with outbox.reserve() as job, cluster.transaction() as transaction:
+        transaction.set(totals, "cents", job.value)
+        transaction.put(outbox, "first draft", key="receipt")
+        transaction.acknowledge(job)
+    outbox.put("second draft", key="receipt", replace=True)
 
 
 def record_store(node: Node, archive: str = "store") -> Recordings:

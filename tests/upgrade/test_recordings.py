@@ -22,6 +22,7 @@ from tests.upgrade.recordings import (
     GOLDEN,
     JOB_KEYS_LEVEL,
     OPERATIONS,
+    TRANSACTIONS_LEVEL,
     VALUES,
     History,
     extract,
@@ -119,6 +120,11 @@ def check_objects(cluster: blocking.Cluster, part: str, level: int) -> None:
     for job in taken:
         jobs.acknowledge(job)
     assert jobs.count() == 1  # the delayed job
+    if level >= TRANSACTIONS_LEVEL:
+        assert cluster.open(f"{part}/totals", blocking.Dict).get("cents") == 5
+        outbox = cluster.open(f"{part}/outbox", blocking.Queue)
+        assert not outbox.put("duplicate", key="receipt").is_new
+        assert [job.value for job in outbox.take(10)] == ["second draft"]
 
 
 def check_credentials(node: Node) -> None:
@@ -316,10 +322,10 @@ RING_ENCODERS: dict[type, Callable[[Any], bytes]] = {
 
 
 def with_unused_fields(message: dict[str, Any]) -> dict[str, Any]:
-    """Add the fields of an mcast that the decoder skips, and that a recording must have as 0."""
+    """Add the fields of an mcast that the decoder skips. A recording that has them must have 0."""
     if "cargo" in message:
         return message | {"cargo": [*map(with_unused_fields, message["cargo"])]}
-    return message | {"node_id": 0, "target": 0} if "this_seqno" in message else message
+    return {"node_id": 0, "target": 0} | message if "this_seqno" in message else message
 
 
 @recorded("capture-ring")
@@ -328,7 +334,7 @@ def test_ring_packets_are_decoded_and_encoded_as_before(node: Node, facts: Any) 
     for name, meaning in facts.items():
         data = (node.directory / name).read_bytes()
         message = wire.decode(data)
-        assert with_unused_fields(captures.describe(message)) == meaning, ADVICE
+        assert with_unused_fields(captures.describe(message)) == with_unused_fields(meaning), ADVICE
         assert RING_ENCODERS[type(message)](message) == data, ADVICE
 
 
