@@ -110,7 +110,7 @@ printf 'cluster {\\n pacemaker = "no";\\n}\\n' >>/etc/fence_virt.conf
 BREAK_MODULES = """
 cp -a /usr/lib/python3/dist-packages/unisono /opt/
 systemctl set-environment PYTHONPATH=/opt
-sed -i 's|/usr/lib/python3/dist-packages|/opt|' /usr/libexec/unisono/corosync-tool  # it has -I
+sed -i '/^sys.path/i sys.path.append("/opt")' /usr/libexec/unisono/corosync-tool  # it has -I
 echo 'import os; os.write(2, f"late import of {__name__}\\n".encode()); raise ImportError' >/run/bad
 find /usr/lib/python3/dist-packages/unisono -name '*.py' -exec cp /run/bad {} ';'
 """
