@@ -30,7 +30,7 @@ READ_LEASES: Final[dict[Mutant, tuple[Callable[[int], object], int]]] = {
         "withholds",
         "if self._promised_in == view.id",
         "if view.record.configuration.sole or self._promised_in == view.id",
-    ): (run_leased_pair_seed, 5),
+    ): (run_leased_pair_seed, 6),
     Mutant(
         "restart-forgets-promise",
         "A new process assumes that it has promised nothing.",
@@ -46,7 +46,7 @@ READ_LEASES: Final[dict[Mutant, tuple[Callable[[int], object], int]]] = {
         "withholds",
         "voter.id for each in configurations for voter in each.voters",
         "voter for each in configurations for voter in each.current_ids",
-    ): (run_leased_pair_seed, 1),
+    ): (run_leased_pair_seed, 8),
     Mutant(
         "promise-ignores-drift",
         "A promise is only as long as the lease.",
@@ -118,7 +118,7 @@ READ_LEASES: Final[dict[Mutant, tuple[Callable[[int], object], int]]] = {
         "give_up",
         "self._appends.clear()",
         "pass",
-    ): (run_leased_seed, 13),
+    ): (run_leased_seed, 16),
     Mutant(
         "confirmation-outlasts-view",
         "A round of one view gives a lease in the next.",
@@ -126,7 +126,7 @@ READ_LEASES: Final[dict[Mutant, tuple[Callable[[int], object], int]]] = {
         "restart",
         "None, -inf",
         "None, self.confirmed_at",
-    ): (replace_the_only_promiser, 6),
+    ): (replace_the_only_promiser, 2),
     Mutant(
         "leased-read-misses-backup-commit",
         "A leased read waits only for the primary's commit index.",
@@ -142,7 +142,7 @@ READ_LEASES: Final[dict[Mutant, tuple[Callable[[int], object], int]]] = {
         "read_leased",
         "<= state.executor.position.index",
         "<= state.commit",
-    ): (run_leased_seed, 42),
+    ): (run_leased_seed, 5),
     Mutant(
         "leased-read-ends-early",
         "A waiting leased read runs when anything is executed.",

@@ -106,12 +106,16 @@ def run_leased_seed(seed: int, trace: Callable[[str], object] | None = None) -> 
 
 
 def replace_the_only_promiser(seed: int) -> Counter[str]:
-    """Let a spare replace a backup that may alone have confirmed a read, and depose the primary."""
+    """Let a spare replace a backup that may alone have confirmed a read, and depose the primary.
+
+    The members have no disks. With disks, new voters first commit an entry, and so make promises.
+    """
     return _run_and_depose(
         seed,
         Step(Action.READ, (1,), pause=1),
         Step(Action.READ, (1,), pause=0.01),  # this round asks only the quickest backup
         Step(Action.STOP, (2,)),
+        is_durable=False,
     )
 
 
@@ -122,7 +126,7 @@ def commit_late(seed: int) -> Counter[str]:
     )
 
 
-def _run_and_depose(seed: int, *steps: Step) -> Counter[str]:
+def _run_and_depose(seed: int, *steps: Step, is_durable: bool = True) -> Counter[str]:
     """Run steps on three voters and a spare, and then write without member 1, the primary."""
     steps = (
         Step(Action.RECOVER),
@@ -132,7 +136,8 @@ def _run_and_depose(seed: int, *steps: Step) -> Counter[str]:
         Step(Action.WRITE, (3, 4), pause=2),
     )
     tuning, leases = Tuning(read_lease_seconds=0.8), Leases(READ_LEASE_LEVEL, {})
-    return run_plan(Plan(seed, 4, 1, True, False, frozenset(HOSTS), tuning, steps, leases=leases))
+    plan = Plan(seed, 4, 1, is_durable, False, frozenset(HOSTS), tuning, steps, leases=leases)
+    return run_plan(plan)
 
 
 def run_leased_pair_seed(seed: int, trace: Callable[[str], object] | None = None) -> Counter[str]:

@@ -140,8 +140,10 @@ def test_holders_never_conflict_under_random_faults(kind: str) -> None:
     assert (exclusion.most_inside > 1) == (kind != "exclusive")
 
 
-def _force_breaks(table: LockTable, name: bytes, real: Any = LockTable._break, **_: bool) -> Any:
-    return real(table, name, is_forced=True)
+def _force_breaks(table: LockTable, _session: object, name: bytes, _is_forced: bool) -> bool:
+    holders = [*table.queues[name].holders] if name in table.queues else []
+    table._remove(holders)
+    return bool(holders)
 
 
 def _confirm_late(
@@ -155,7 +157,8 @@ def _admit_readers(queue: LockQueue, ticket: Ticket, real: Any = LockQueue.admit
 
 
 BUGS: dict[str, tuple[str, object, str, object]] = {
-    "break does not wait": ("exclusive", LockTable, "_break", _force_breaks),
+    # The table of commands refers to the function itself, not to its name.
+    "break does not wait": ("exclusive", LockTable._break, "__code__", _force_breaks.__code__),
     "lease counts from the commit": ("exclusive", Keeper, "_confirm", _confirm_late),
     "clock rates are ignored": ("exclusive", lease_expiry, "CLOCK_RATE_RATIO_MAX", 1.0),
     "no lock delay": ("exclusive", LockTable, "start_view", lambda *_: None),
