@@ -51,7 +51,8 @@ def test_show(store: LargeStore) -> None:
 def test_listing_of_keys(store: LargeStore) -> None:
     lines = ask(store, "data", "get", "items").splitlines()
     assert len(lines) == KEYS
-    assert {line.partition("\t")[0] for line in lines} == store.items.keys()
+    # The keys are strings of digits, which are quoted so that they differ from numbers.
+    assert {line.partition("\t")[0] for line in lines} == {f'"{key}"' for key in store.items}
 
 
 @pytest.mark.parametrize("transfer", ["scan", "mirror"])
