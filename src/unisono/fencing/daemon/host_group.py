@@ -51,6 +51,7 @@ from unisono.fencing.core.operations import (
 from unisono.fencing.core.records import RUNNING, Records
 from unisono.fencing.core.schema import ClusterSettings
 from unisono.fencing.core.versions import FORGETTING_LEVEL, HostVersion, UnsupportedLevel
+from unisono.fencing.daemon.background import spawn
 from unisono.fencing.daemon.local_backend import LocalBackend
 from unisono.fencing.daemon.local_host import LocalHost, Scan
 from unisono.fencing.daemon.owners_file import Disk, OwnersFile
@@ -547,16 +548,7 @@ class HostGroup:
     # -- Local work --------------------------------------------------------------------------------
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        """Run a job in the background, or discard it if the group is not running."""
-
-        async def run_quietly() -> None:
-            with suppress(CommitUnknown, UsageError):
-                await work
-
-        if self._tasks is None:
-            work.close()
-        else:
-            self._tasks.create_task(run_quietly())
+        spawn(self._tasks, work, CommitUnknown, UsageError)
 
     async def _scan(self) -> Scan:
         seen = self.cluster.seen_in_view  # a new view replaces it, and so disregards this scan

@@ -17,6 +17,7 @@ from unisono.engine.values import Message, View
 from unisono.fencing.core.backend import Backend, Outcome, Result
 from unisono.fencing.core.operations import Listing
 from unisono.fencing.core.virtd_hosts import Job, VirtdHosts
+from unisono.fencing.daemon.background import spawn
 from unisono.fencing.daemon.host_group import HostGroup
 
 RETRY_SECONDS: Final = 1.0
@@ -143,9 +144,4 @@ class VirtdPeer:
             await self._group.send_many(self._hosts.drain())
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        async def run_quietly() -> None:
-            with suppress(ClusterError, UsageError):  # rejoining announces everything again
-                await work
-
-        assert self._tasks is not None
-        self._tasks.create_task(run_quietly())
+        spawn(self._tasks, work, ClusterError, UsageError)  # rejoining announces everything again
