@@ -219,7 +219,8 @@ hypervisor &
 loop=$!
 
 within 90 "three nodes online" all_online 1
-on 1 cibadmin -C -o resources -X '<primitive id="fence" class="stonith" type="fence_lab"/>'
+on 1 cibadmin -C -o resources -X '<primitive id="fence" class="stonith" type="fence_lab">
+  <meta_attributes id="fence-meta"><nvpair id="fence-cuts" name="cuts_power" value="true"/></meta_attributes></primitive>'
 on 1 cibadmin -C -o resources -X '<primitive id="dummy" class="ocf" provider="pacemaker" type="Dummy">
   <operations><op id="dummy-m" name="monitor" interval="5s"/></operations></primitive>'
 on 1 crm_attribute -t crm_config -n stonith-enabled -v true
