@@ -164,7 +164,7 @@ fenced() { # HOST: start unisono-fenced in cluster mode with a simulated VM
 fence_virtd { listener = "tcp"; backend = "null"; state_dir = "$folder/disk$1/fenced"; }
 listeners { tcp { key_file = "$folder/agent.key"; address = "10.79.0.$1"; } }
 backends { null { machines = "vm$1"; } }
-cluster { key_file = "$folder/authkey"; }
+cluster { key_file = "$folder/authkey"; confirmation_seconds = "60"; } # this backend has no hook
 END
   [ -e "$folder/agent.key" ] || head -c 4096 /dev/urandom >"$folder/agent.key"
   chmod 600 "$folder/fence$1.conf" "$folder/authkey" "$folder/agent.key"
