@@ -157,8 +157,9 @@ def run_on_host(check: Callable[[Any], Awaitable[None]], directory: Path, patch:
             await check(host)
 
     loop = asyncio.SelectorEventLoop(selector := _ImpatientSelector())
-    patch.setattr(loop, "time", lambda: selector.now)
-    with capped(), asyncio.Runner(loop_factory=lambda: loop) as runner:
+    # The runner closes in real time, or its timeout for the executor's threads would end at once.
+    with capped(), asyncio.Runner(loop_factory=lambda: loop) as runner, patch.context() as clock:
+        clock.setattr(loop, "time", lambda: selector.now)
         runner.run(main())
 
 
