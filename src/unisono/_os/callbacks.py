@@ -21,6 +21,8 @@ from unisono._base.text import show_value
 
 LOG: Final = logging.getLogger("unisono")
 _P = ParamSpec("_P")
+_CONSTANT_LOADS: Final = ("LOAD_CONST", "LOAD_SMALL_INT", "LOAD_COMMON_CONSTANT")
+"""The last two are from Python 3.14, and 3.15 loads None with the last."""
 
 
 def check_callback(name: str, callback: object, arguments: int, *, may_yield: bool = False) -> None:
@@ -107,7 +109,7 @@ def _check_call(name: str, callback: object, arguments: int, *, may_yield: bool)
 def _returns_only_constants(function: object) -> bool:
     """Tell a function that does its work itself from one that may return another's coroutine."""
     return inspect.isfunction(function) and all(
-        previous.opname == "LOAD_CONST" and not each.is_jump_target
+        previous.opname in _CONSTANT_LOADS and not each.is_jump_target
         for previous, each in pairwise(dis.get_instructions(function))
         if each.opname == "RETURN_VALUE"
     )
