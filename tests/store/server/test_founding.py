@@ -4,6 +4,7 @@ import asyncio
 import shlex
 import shutil
 import subprocess
+import time
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -16,7 +17,9 @@ from tests.store.embedded.cluster import unique_addresses
 from tests.store.support.real_members import members
 from unisono import Counter, StorageError, UsageError, admin, blocking
 from unisono._os.command import EXIT_REFUSED
+from unisono._os.linux.files import write_atomically
 from unisono.store.embedded import peer_table
+from unisono.store.server import founding
 
 REFUSAL = "has served another store from the data directory"
 
@@ -45,6 +48,32 @@ def test_command_names_the_step_for_a_deliberate_new_start(tmp_path: Path) -> No
     subprocess.run(shlex.split(refused.stderr.split("`")[-2]), check=True)
     with member(*options, tmp_path / "new"), blocking.connect(address) as client:
         assert client.open("visits", blocking.Counter).add() == 1
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("has_store", [False, True])
+async def test_no_write_is_confirmed_before_the_socket_has_its_record(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_store: bool
+) -> None:
+    """If the member were killed in between, another store could take its place."""
+
+    def write_slowly(*arguments: Any, **options: Any) -> None:
+        time.sleep(1)
+        write_atomically(*arguments, **options)
+
+    async def write() -> bool:
+        while not (tmp_path / "shop.sock").exists():
+            await asyncio.sleep(0.01)
+        await count(unisono.connect(f"unix:{tmp_path}/shop.sock"))
+        return (tmp_path / "shop.sock.store").exists()
+
+    if has_store:
+        await count(alone(tmp_path, "data", serves=False))
+    monkeypatch.setattr(founding, "write_atomically", write_slowly)
+    async with asyncio.TaskGroup() as tasks:
+        was_recorded = tasks.create_task(write())
+        async with alone(tmp_path, "data"):
+            assert await was_recorded
 
 
 @pytest.mark.long

@@ -193,8 +193,9 @@ class Server:
         try:
             await self._guard.protect(options.addresses)
             with closing(Gateway(member, is_public=True)) as gateway:
-                async with listen(gateway, options), AsyncExitStack() as stack:
-                    await stack.enter_async_context(self._guard.recording(options.addresses))
+                gateway.withholds = self._guard.demand_records
+                recording = self._guard.recording(options.addresses, gateway.release)
+                async with listen(gateway, options), recording, AsyncExitStack() as stack:
                     stack.push_async_callback(gateway.drain)
                     yield gateway
         finally:

@@ -80,6 +80,7 @@ class FoundingGuard:
         self._member, self._core, self._explain_guess = member, member.driver.core, explain_guess
         self._records: dict[Path, SocketRecord] = {}
         self._has_founded = False
+        self._is_record_due = asyncio.Event()
         self._core.check_view = self._check_view
 
     def _check_view(self, start: StartView) -> None:
@@ -111,18 +112,33 @@ class FoundingGuard:
         elif not (has_peers or await asyncio.to_thread(os.path.lexists, database)):
             _refuse(self._records)
 
+    def demand_records(self) -> bool:
+        """Return whether an answer has to wait for the records, and if so have them written.
+
+        A member that confirmed a write first, and was killed, would leave its socket to any store.
+        Until it has a store, it only tells its clients why they wait.
+        """
+        configuration = self._core.state.executor.configuration
+        if has_store := bool(configuration and configuration.cluster):
+            self._is_record_due.set()
+        return has_store
+
     @asynccontextmanager
-    async def recording(self, addresses: Iterable[str]) -> AsyncGenerator[None, None]:
+    async def recording(
+        self, addresses: Iterable[str], on_recorded: Callable[[], None]
+    ) -> AsyncGenerator[None, None]:
         """Write the records of sockets that the member has bound, once it knows its store."""
 
         async def write_when_due() -> None:
             await is_due.wait()
             await self._write_records(addresses)
+            on_recorded()
 
         if not _locate_records(addresses) or await self._write_records(addresses):
+            on_recorded()
             yield
             return
-        is_due = asyncio.Event()
+        is_due = self._is_record_due = asyncio.Event()
         self._member.read(lambda _unknown: is_due.set())  # it finishes in the first view
         task = asyncio.create_task(write_when_due())
         try:

@@ -343,6 +343,8 @@ class Connection:
             self.host.counters["slow_clients"] += 1
             self.close("the client has fallen too far behind")
             return
+        if self.host.withholds and self.host.withholds():
+            return
         if stream.is_write_blocked:
             stream.flush()
         if stream.is_open and not stream.is_write_blocked:

@@ -1,6 +1,7 @@
 """The gateway as its connections see it, and a connection as its requests see it."""
 
 from collections import Counter
+from collections.abc import Callable
 from typing import Any, Protocol, TypeVar
 
 from unisono._base.errors import CsError
@@ -30,6 +31,7 @@ class Host(Protocol[C_contra]):
     outage_frame: bytes
     """The same with the code of the member's problem, or empty if it has none."""
     is_stopping: bool
+    withholds: Callable[[], bool] | None
     closing: int
 
     def on_readable(self, connection: C_contra) -> None:

@@ -82,6 +82,8 @@ class Gateway:
         """No fewer than have been read in this iteration of the loop."""
         self._unchecked_bytes = 0
         self.is_stopping = False
+        self.withholds: Callable[[], bool] | None = None
+        """Is asked before any output, which waits for `release` if it returns True."""
         self.closing = 0
         """The number of connections that have been closed and not yet dismantled."""
         self._level = member.catalog.level
@@ -89,6 +91,12 @@ class Gateway:
         self._liveness: asyncio.TimerHandle | None = None
         self._schedule_liveness()
         member.attach(self)
+
+    def release(self) -> None:
+        """Send the output that has been withheld, and withhold no more."""
+        self.withholds = None
+        for connection in self.connections:
+            self.expedite(connection)
 
     async def drain(self) -> None:
         """Tell the clients to move, and finish their requests for as long as that is possible."""
