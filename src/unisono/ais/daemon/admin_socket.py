@@ -7,6 +7,7 @@ from pathlib import Path
 
 from unisono._base.errors import UnisonoError
 from unisono._base.inline_calls import run_inline
+from unisono._os.closing import close_in_thread
 from unisono.replication.admin import AIS_LOG_NAME, LOG, NO_OBJECTS, LogAdmin, create_admin_server
 from unisono.replication.driver import ReplicaDriver
 
@@ -29,4 +30,4 @@ async def serve_admin_socket(
         yield
     finally:
         server.stop()
-        await asyncio.to_thread(server.close)
+        await close_in_thread(server.close)

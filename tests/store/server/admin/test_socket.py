@@ -4,11 +4,14 @@ import asyncio
 import json
 import os
 import socket
+import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -30,6 +33,7 @@ from unisono.replication.admin import (
     admin_endpoint,
     parse_request,
 )
+from unisono.store.embedded.server import Server
 from unisono.store.server.gateway import local
 from unisono.store.wire.addresses import OWNER_SOCKET
 
@@ -163,6 +167,30 @@ async def test_member_runs_without_its_owners_socket(
     async with unisono.embedded("shop", data_dir=tmp_path) as cluster:
         await cluster.ready()
         assert "Cannot listen" in caplog.text
+
+
+@pytest.mark.parametrize("name", [SOCKET_NAME, OWNER_SOCKET])
+async def test_socket_is_closed_if_its_removal_is_cancelled(tmp_path: Path, name: str) -> None:
+    """A replica that fails cancels the task that is closing it, here while all threads are busy."""
+    loop, is_free = asyncio.get_running_loop(), threading.Event()
+    loop.set_default_executor(ThreadPoolExecutor(1))
+    (directory := tmp_path / "other").mkdir()
+
+    async def serve_briefly(member: Any) -> None:
+        is_store = name == OWNER_SOCKET
+        async with local.serve_owner(member) if is_store else serve_admin_socket(directory, member):
+            assert (directory / name).exists()
+            loop.run_in_executor(None, is_free.wait)
+            loop.call_soon(task.cancel)
+
+    async with Server("shop", data_dir=tmp_path / "data") as server:
+        settings = server.member.settings._replace(data_dir=directory)
+        with patch.object(server.member, "settings", settings):
+            task = asyncio.create_task(serve_briefly(server.member))
+            await asyncio.wait([task])
+        is_free.set()
+    await asyncio.to_thread(bool)  # the thread has finished its earlier jobs
+    assert task.cancelled() and not (directory / name).exists()
 
 
 async def test_owners_socket_is_private(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

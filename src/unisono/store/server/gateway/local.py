@@ -20,6 +20,7 @@ from typing import Any, Final
 from unisono._base.errors import ConfigError, UnisonoError, UsageError
 from unisono._base.ids import Credentials, Pid
 from unisono._os import forks
+from unisono._os.closing import close_in_thread
 from unisono._os.linux.acceptor import Acceptor
 from unisono._os.linux.endpoint import peer_credentials, peer_groups, shorten_path
 from unisono._os.linux.listen_socket import Listener
@@ -66,10 +67,7 @@ async def serve_owner(member: Member) -> AsyncGenerator[None, None]:
 async def _remove_socket(bound: Listener) -> None:
     """Close a listener in a thread, because the disk that holds its path may hang."""
     if bound.socket.fileno() >= 0:  # a forked child has closed its copy, and has no worker threads
-        try:
-            await asyncio.to_thread(bound.close)
-        except RuntimeError:  # the interpreter is exiting, and starts no more threads
-            bound.close()
+        await close_in_thread(bound.close)
 
 
 class Accepting:
