@@ -316,8 +316,13 @@ class DictState(ObjectState):
         return items.count_strings()
 
     def _find_conflict(self, required: dict[StoredKey, int]) -> StoredKey | None:
-        found = {key: self._revision_of(key) for key in self._items.select(required)}
-        return next((key for key, each in required.items() if found.get(key, 0) != each), None)
+        absent = []
+        for key, revision in required.items():
+            if revision == 0:
+                absent.append(key)
+            elif self._revision_of(key) != revision:
+                return key
+        return next(iter(self._items.select(absent)), None) if absent else None
 
     def describe_conflict(self, required: dict[StoredKey, int]) -> str:
         """Return why `transaction` has returned None."""
