@@ -32,6 +32,7 @@ LARGE_ROWS: Final = {
     "large-objects": "objects of 17 kB",
     "large-dict": "keys",
     "refill": "MB",
+    "fencing-cluster": "VMs on three hosts",
 }
 """The rows that are published for their size, with its unit."""
 

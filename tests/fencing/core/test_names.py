@@ -14,7 +14,7 @@ from tests.support.cases import in_one_test
 from unisono.fencing.core.access import Access, Source
 from unisono.fencing.core.backend import AMBIGUOUS_TEXT, CLONED_TEXT, Inventory, Outcome
 from unisono.fencing.core.decision import PowerState
-from unisono.fencing.core.inquiry import Inquiry
+from unisono.fencing.core.inquiry import Inquiry, predict
 from unisono.fencing.core.operations import Listing
 from unisono.fencing.core.records import Records
 from unisono.fencing.core.schema import GroupSettings
@@ -65,7 +65,7 @@ def test_name_is_resolved(history: str, to_stop: str, to_start: str) -> None:
     for action, expected in (OFF, to_stop), (REBOOT, to_stop), (STATUS, to_stop), (ON, to_start):
         for table in machines, machines.split_by_target()["web"]:
             inquiry = Inquiry("key", action, "web")
-            error, _ = inquiry.predict(table, {}, (1, 2), {})
+            error, _ = predict(inquiry.foresee(table, {}, (1, 2), {}))
             assert (error or inquiry.identity) == expected
 
 

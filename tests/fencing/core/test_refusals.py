@@ -8,9 +8,11 @@ from tests.fencing.core.test_evidence import ALL, Script, play
 from tests.fencing.core.test_gone_vms import PREVIOUS
 from tests.fencing.core.test_versions import install
 from tests.simulation.model_cluster import ModelCluster
+from unisono.fencing.core import inquiry
 from unisono.fencing.core.backend import UNSURE_TEXT, Outcome
 from unisono.fencing.core.inquiry import Inquiry
 from unisono.fencing.core.versions import HostVersion
+from unisono.fencing.daemon import cluster
 from unisono.fencing.wire.protocol import OFF
 
 pytestmark = pytest.mark.long
@@ -44,8 +46,22 @@ def test_checks_agree_with_requests_for_saved_vms() -> None:
 
 def test_list_predicts_nothing_for_running_vms(monkeypatch: pytest.MonkeyPatch) -> None:
     async def script(s: Script) -> None:
-        monkeypatch.delattr(Inquiry, "predict")
+        monkeypatch.delattr(Inquiry, "foresee")
         assert sorted(await s.list_machines(1)) == ["vm1", "vm2"]
+        monkeypatch.undo()
+
+    play(script, ALL, kind=ModelCluster)
+
+
+def test_vms_with_the_same_outlook_share_one_prediction(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def script(s: Script) -> None:
+        backend, outlooks = s.hosts[1].backend, []
+        machines, predict_for = backend._prepare_predictions((1, 2, 3))
+        expected = [*map(predict_for, machines)]
+        monkeypatch.setattr(cluster, "predict", lambda x: outlooks.append(x) or inquiry.predict(x))
+        machines, predict_for = backend._prepare_predictions((1, 2, 3))
+        assert [*map(predict_for, machines * 10)] == expected * 10
+        assert 0 < len(outlooks) == len({*outlooks})
         monkeypatch.undo()
 
     play(script, ALL, kind=ModelCluster)

@@ -8,13 +8,22 @@ import asyncio
 import secrets
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from typing import Final, TypeAlias
+from functools import cache
+from typing import Final
 
 from unisono._base.config.grammar import printable
 from unisono._base.errors import CommitUnknown, UsageError
 from unisono.fencing.core.backend import Inventory, Machine, Outcome, Result
-from unisono.fencing.core.decision import Decision, HostState, PowerState, Presence, Step
-from unisono.fencing.core.inquiry import COMMAND_FAILURES_MAX, STARTS, Inquiry, KnownHost, assess
+from unisono.fencing.core.decision import Decision, PowerState, Presence, Step
+from unisono.fencing.core.inquiry import (
+    COMMAND_FAILURES_MAX,
+    STARTS,
+    Inquiry,
+    KnownHost,
+    Prediction,
+    assess,
+    predict,
+)
 from unisono.fencing.core.operations import (
     CommandResult,
     PowerCommand,
@@ -44,8 +53,6 @@ RETRY_SECONDS: Final = 1.0
 VM_ACTIONS: Final = (OFF, REBOOT, ON, STATUS, EXPLAIN)
 """The actions that target a single VM."""
 HANDLING: Final = Result(Outcome.DONE, "this host is handling the request")
-Prediction: TypeAlias = tuple[str, list[HostState]]
-"""A result of `Inquiry.predict`."""
 
 
 class ClusterBackend:
@@ -81,10 +88,10 @@ class ClusterBackend:
             return Inventory((), (reason,))
         finally:
             cluster.forget(inquiry)
-        machines, predict = self._prepare_predictions(verified)
+        machines, predict_for = self._prepare_predictions(verified)
         return Inventory(
             tuple(
-                vm if vm.is_on else vm._replace(is_on=not verified or bool(predict(vm)[0]))
+                vm if vm.is_on else vm._replace(is_on=not verified or bool(predict_for(vm)[0]))
                 for vm in machines
             )
         )
@@ -112,21 +119,22 @@ class ClusterBackend:
         machines = cluster.records.machines.without_gone()
         parts = machines.split_by_target()
         refusals = cluster.refusals | {cluster.node: self._group.local.refusals}
+        predict_once = cache(predict)
 
-        def predict(vm: Machine) -> Prediction:
-            inquiry = Inquiry("", OFF, vm.name)
-            return inquiry.predict(parts[vm.name.lower()], hosts, responsive, refusals)
+        def predict_for(vm: Machine) -> Prediction:
+            inquiry, part = Inquiry("", OFF, vm.name), parts[vm.name.lower()]
+            return predict_once(inquiry.foresee(part, hosts, responsive, refusals))
 
-        return machines.list_all(responsive), predict
+        return machines.list_all(responsive), predict_for
 
     def find_blocked(self) -> dict[str, Prediction]:
-        """Return the result of `Inquiry.predict` by name, if only the healthy hosts replied."""
+        """Return the prediction for each VM by name, if only the healthy hosts replied."""
         healthy = {
             node for node, host in self.known_hosts().items()
             if host.presence is Presence.MEMBER and host.is_present and host.record.is_complete
         }  # fmt: skip
-        machines, predict = self._prepare_predictions(healthy)
-        return {vm.name: predict(vm) for vm in machines}
+        machines, predict_for = self._prepare_predictions(healthy)
+        return {vm.name: predict_for(vm) for vm in machines}
 
     def find_unfenceable(self) -> dict[str, str]:
         """Return the reason why a request would not succeed now, by the name of each such VM."""
