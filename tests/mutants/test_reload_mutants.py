@@ -10,9 +10,11 @@ from tests.simulation.administration.run import (
     LOST_QUORUM,
     TWO_QUORUMS,
     UNORDERED_CHANGE,
+    Run,
     find_violations,
     shrink,
 )
+from unisono.testing.simulator.checkers import Violation
 
 MUTANTS = {mutant.name: mutant for mutant in POSTPONED}
 THREE, FOUR, FIVE = File("111"), File("1111"), File("11111")
@@ -105,6 +107,19 @@ def test_reboot_after_two_late_additions_leaves_one_ring() -> None:
     ]
     reboot = Step("start", (4, 5)), Step("cut", (1, 3)), Step("restart", (2,)), Step("heal")
     assert find_violations(history(THREE, *additions, *reboot, Step("agree", file=FIVE))) == []
+
+
+@pytest.mark.long
+@pytest.mark.xfail(
+    strict=True,
+    raises=pytest.RaisesExc(Violation, match=f"^{TWO_QUORUMS}"),
+    reason="nodes that restart behind a cut cannot tell the others of a file that nobody reloads",
+)
+def test_edit_without_a_reload_leaves_one_ring_after_a_withdrawn_edit() -> None:
+    """Corosync is spared only because it has applied the withdrawn votes, and lost its quorum."""
+    withdrawn = write(File("113"), 1, 2), RELOAD, write(THREE)
+    unannounced = write(FIVE, 3, 4, 5), Step("cut", (3, 4, 5)), Step("restart", (3, 4, 5))
+    Run(history(THREE, *withdrawn, *unannounced)).execute()
 
 
 @pytest.mark.mutant
