@@ -9,6 +9,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from celery import Celery, exceptions
@@ -529,6 +530,15 @@ def test_waiter_sees_every_state(app: Celery) -> None:
     app.backend.mark_as_started("a")
     assert app.AsyncResult("a").get(timeout=60, on_message=on_message) == LARGE
     assert seen == ["STARTED", "PROGRESS", "SUCCESS"]
+
+
+def test_first_outcome_is_stored_without_a_read(app: Celery) -> None:
+    app.backend.mark_as_done("opening", 1)
+    with patch.object(Session, "read", side_effect=AssertionError):
+        app.backend.mark_as_done("a", 1)
+        app.backend.mark_as_failure("b", ValueError())
+    app.backend.mark_as_failure("a", ValueError())
+    assert [app.AsyncResult(each).state for each in "ab"] == ["SUCCESS", "FAILURE"]
 
 
 def test_waiter_needs_one_request(app: Celery, monkeypatch: pytest.MonkeyPatch) -> None:

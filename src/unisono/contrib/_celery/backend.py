@@ -132,9 +132,9 @@ class Backend(KeyValueStoreBackend):
         """Store a task's state, unless it has succeeded. A second delivery must not undo that."""
         results = self._results
         ttl = (self._failure_expires if state == states.FAILURE else self.expires) or inf
-        is_likely_first = state == (states.STARTED if self._tracks_started else states.SUCCESS)
+        first = (states.STARTED,) if self._tracks_started else (states.SUCCESS, states.FAILURE)
         is_small = len(data) <= CHUNK_BYTES  # a large one would be uploaded in vain
-        if is_likely_first and is_small and results.set(key, data, ttl, if_revision=0):
+        if state in first and is_small and results.set(key, data, ttl, if_revision=0):
             return
         while True:
             entry = results.entries.entry(key)
