@@ -3,6 +3,7 @@
 import json
 from itertools import permutations
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 
@@ -394,6 +395,17 @@ def test_table_is_merged_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     for part in parse_table(records.dump_table()).split_table():
         merged.apply(part, 1)
     assert merged.dump_table() == records.dump_table()
+
+
+def test_table_serialises_only_the_vms_that_have_changed(monkeypatch: pytest.MonkeyPatch) -> None:
+    records, others = Records(), [Listing(name, "", PowerState.ON) for name in "abcd"]
+    announce(records, 1, WEB, *others)
+    records.dump_table()
+    announce(records, 1, WEB_OFF, *others)
+    monkeypatch.setattr(records_module, "_to_stored", dump := Mock(wraps=records_module._to_stored))
+    table = records.dump_table()
+    assert dump.call_count == 1
+    assert parse_table(table).machines.records == records.machines.records
 
 
 def test_recreated_vm_hides_its_predecessor() -> None:
