@@ -5,19 +5,24 @@ import os
 from collections.abc import Callable
 from itertools import count
 from pathlib import Path
+from random import Random
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
+from tests.support.cases import fuzzed, in_one_test
 from tests.support.descriptors import descriptors_left
-from unisono.fencing.daemon.hypervisors import libvirt_logs
+from unisono.fencing.core.backend import Machine
+from unisono.fencing.daemon.hypervisors import domain_history, libvirt_logs
 from unisono.fencing.daemon.hypervisors.domain_history import Domain, DomainHistory
 from unisono.fencing.daemon.hypervisors.domain_set import DomainSet
 from unisono.fencing.daemon.hypervisors.hypervisor import Ending, HypervisorError
-from unisono.fencing.daemon.hypervisors.libvirt_calls import Files, Role, _has_process
+from unisono.fencing.daemon.hypervisors.libvirt_calls import Files, Observation, Role, _has_process
 from unisono.fencing.daemon.hypervisors.libvirt_hypervisor import has_failed
-from unisono.fencing.daemon.hypervisors.states import SHUT_OFF_REASONS
+from unisono.fencing.daemon.hypervisors.libvirt_logs import LoggedRun
+from unisono.fencing.daemon.hypervisors.states import SHUT_OFF_REASONS, STATES
 
 UUID = "6f1d0e0c-3a55-4d0b-9b0e-0d6a4c1f2b77"
 START, SEND = f"starting up libvirt\n-uuid {UUID} \\", "initiating migration"
@@ -69,6 +74,76 @@ class Host:
     def notify(self, *events: tuple[int, int]) -> None:
         for event in events:
             self.history.on_event("web", UUID, *event)
+
+
+def test_unchanged_domains_are_not_judged_again(tmp_path: Path) -> None:
+    host = Host(tmp_path)
+    host.notify(ON_RESUMED)
+    running = host.scan(RUNNING)
+    host.history.judge = judge = Mock(wraps=host.history.judge)
+    assert [host.scan(RUNNING) for _ in range(5)] == [running] * 5
+    assert not judge.called
+    assert not host.scan(DESTROYED).is_on
+
+
+def test_scan_that_an_equal_event_has_overtaken_is_repeated(tmp_path: Path) -> None:
+    host = Host(tmp_path)
+    host.notify(ON_DESTROYED)
+    scan = host.history.begin_scan()
+    host.notify(ON_DESTROYED)
+    host.history.finish_scan(scan, [Files(tmp_path, {}).observe("web", UUID, *DESTROYED)])
+    assert not host.history.ended
+    host.scan(DESTROYED)
+    assert UUID in host.history.ended
+
+
+def draw_observation(random: Random, uuid: str) -> Observation:
+    common = RUNNING, FORGOTTEN, DESTROYED, MIGRATED, SAVED, (3, 1), (3, 2)
+    state = random.choice(
+        common if random.random() < 0.8 else [x for x in STATES if x[0] in (1, 3, 5)]
+    )
+    run = LoggedRun(is_whole=random.random() < 0.5, attempt=random.choice(["", "", "noon"]))
+    has_image = state[0] == 5 and random.random() < 0.2
+    found = Files(None, {}).observe(uuid, uuid, *state)
+    return found._replace(run=run, may_have_image=has_image, has_image=has_image)
+
+
+def draw_change(random: Random, uuid: str) -> Callable[[DomainHistory], object]:
+    event = random.choice([(2, 0), (2, 2), ON_SENT, ON_RESUMED, ON_DESTROYED, (5, 3), (5, 4)])
+    role, attempt = random.choice([*Role]), random.choice(["", "noon"])
+    return random.choice([
+        *[lambda history: history.on_event(uuid, uuid, *event)] * 4,
+        lambda history: history.note_role(uuid, role, attempt),
+        lambda history: history.note_discarded(Machine(uuid, uuid, is_on=False)),
+        lambda history: history.supersede_image(uuid),
+        lambda history: history.missed.update({uuid: uuid}),
+        lambda history: history.on_connection_lost(),
+        lambda history: history.on_connected([(uuid, uuid, *RUNNING)], {}, has_logs=False),
+    ])  # fmt: skip
+
+
+@in_one_test("seed", fuzzed(range(20)))
+def test_repeated_scans_conclude_the_same_as_fresh_ones(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(domain_history, "_make_mark", lambda: "mark")
+    random, uuids, repeats, latest = Random(seed), "ab", 0, None
+    ours, fresh = histories = [DomainHistory(None, "uri", pytest.fail) for _ in range(2)]
+    found: dict[str, Observation] = {}
+    for _ in range(150):
+        scans, uuid = [each.begin_scan() for each in histories], random.choice(uuids)
+        if random.random() < 0.15:
+            found[uuid] = draw_observation(random, uuid)._replace(is_listed=random.random() < 0.9)
+        if random.random() < 0.25:
+            [*map(draw_change(random, uuid), histories)]
+            scans = random.choice([scans, [each.begin_scan() for each in histories]])
+        fresh._fixed_point = None
+        before, latest = latest, ours.finish_scan(scans[0], [*found.values()])
+        assert latest == fresh.finish_scan(scans[1], [*found.values()])
+        assert ours.list_departures(latest) == fresh.list_departures(latest)
+        assert (ours.begin_scan(), ours.ended) == (fresh.begin_scan(), fresh.ended)
+        repeats += latest is before
+    assert repeats > 10
 
 
 @pytest.mark.parametrize(

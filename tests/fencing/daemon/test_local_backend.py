@@ -284,3 +284,11 @@ async def test_vm_that_migrated_between_uris_restarts_where_it_ran(backend: Fact
     assert (await local.execute(ON, "test")).outcome is Outcome.DONE
     assert destination.vms["test"].is_on
     assert not source.operations
+
+
+async def test_unchanged_scans_are_merged_once(backend: Factory) -> None:
+    first, second = FakeHypervisor(TEST), FakeHypervisor(OFFLINE, location="other")
+    host = backend(first, second)
+    assert await host.inventory() is await host.inventory()
+    first.vms[TEST.name] = OFFLINE
+    assert (await host.inventory()).machines == (OFFLINE,)

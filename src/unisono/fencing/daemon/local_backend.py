@@ -61,9 +61,18 @@ class LocatedVm(NamedTuple):
 class Reading:
     """One scan of every hypervisor. Concurrent requests share it, and the lookups in it."""
 
-    def __init__(self, scans: Mapping[Hypervisor, Inventory]) -> None:
+    def __init__(
+        self, scans: Mapping[Hypervisor, Inventory], previous: "Reading | None" = None
+    ) -> None:
+        """Combine the scans, unless the `previous` reading has had the same ones."""
         self.scans = scans
-        self.inventory = _merge(scans.values())
+        self.inventory: Inventory
+        self.processes: Mapping[str, str]
+        """The location of the hypervisor of each VM that has a process, by identity."""
+        if previous is not None and [*previous.scans.items()] == [*scans.items()]:
+            self.inventory, self.processes = previous.inventory, previous.processes
+        else:
+            self.inventory, self.processes = _merge(scans.values()), self._locate_processes()
         self._located: dict[str, LocatedVm | Result] = {}
 
     def locate(self, target: str) -> LocatedVm | Result:
@@ -72,8 +81,7 @@ class Reading:
             self._located[target] = self._locate(target)
         return self._located[target]
 
-    def locate_processes(self) -> dict[str, str]:
-        """Return the location of the hypervisor of each VM that has a process, by identity."""
+    def _locate_processes(self) -> dict[str, str]:
         return {
             vm.identity: hypervisor.location
             for hypervisor, scan in self.scans.items()
@@ -120,6 +128,8 @@ class LocalBackend:
         starts.
         """
         self._scan_started = False
+        self._reading = Reading({})
+        """The result of the latest scan."""
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         """One lock per VM, kept only while it is held or awaited."""
         self._tasks: set[asyncio.Task[Result]] = set()
@@ -214,9 +224,11 @@ class LocalBackend:
         hypervisors = self._hypervisors  # a reload may replace them during the scan
         try:
             if len(hypervisors) == 1:
-                return Reading({hypervisors[0]: await _scan_hypervisor(hypervisors[0])})
-            scans = await asyncio.gather(*map(_scan_hypervisor, hypervisors))
-            return Reading(dict(zip(hypervisors, scans, strict=True)))
+                scans = [await _scan_hypervisor(hypervisors[0])]
+            else:
+                scans = await asyncio.gather(*map(_scan_hypervisor, hypervisors))
+            self._reading = Reading(dict(zip(hypervisors, scans, strict=True)), self._reading)
+            return self._reading
         finally:
             self._scan_task, self._scan_started = None, False
 

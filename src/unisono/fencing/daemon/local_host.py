@@ -74,6 +74,9 @@ class LocalHost:
         self._ticks = count(1)
         self._latest = Scan([], False, 0, 0)
         self._latest_tick = 0
+        self._listed = Inventory(())
+        self._listings: list[Listing] = []
+        """The VMs of `_listed`, as they are announced."""
         self._admitted: dict[str, tuple[Listing, int]] = {}
         backend.watch(self._on_change)
 
@@ -129,7 +132,10 @@ class LocalHost:
                 inventory = await self.backend.inventory()
         except TimeoutError:
             inventory = Inventory((), ("the hypervisor did not respond",))
-        machines = [vm for vm in list_states(inventory) if vm.uuid != PROBE_UUID]
+        if inventory != self._listed:
+            self._listed = inventory
+            self._listings = [vm for vm in list_states(inventory) if vm.uuid != PROBE_UUID]
+        machines = self._listings
         is_truncated = len(machines) > FENCING_HOST_MACHINES_MAX
         is_complete = not (inventory.errors or is_truncated)
         scan = Scan(

@@ -68,7 +68,6 @@ class StandaloneBackend(LocalBackend):
         """
         self._runs = LastRuns(stored or StoredRuns(), self.mark_running_elsewhere)
         self._exchange: ReportExchange | None = None
-        self._reading = Reading({})
         self._stopped: dict[str, Stopped] = {}
         """What is needed to recreate the transient VMs that this backend has powered off."""
         self._is_stale = asyncio.Event()
@@ -230,10 +229,10 @@ class StandaloneBackend(LocalBackend):
 
     async def _scan_all(self) -> Reading:
         self._runs.begin_scan()
-        reading = self._reading = await super()._scan_all()
+        reading = await super()._scan_all()
         if reading.inventory != self._runs.inventory:
             self._is_stale.set()
-        self._runs.finish_scan(reading.inventory, reading.locate_processes())
+        self._runs.finish_scan(reading.inventory, reading.processes)
         self._stopped = {
             identity: stopped
             for identity, stopped in self._stopped.items()

@@ -79,6 +79,8 @@ class Scan(NamedTuple):
     saved: Mapping[str, str]
     discarded: Mapping[str, str]
     missed: Mapping[str, str]
+    changes: int
+    """The number of times that events were recorded. A new one may equal the one before."""
 
     @property
     def names(self) -> dict[str, str]:
@@ -120,6 +122,10 @@ class DomainHistory:
         """The domains that are restored and not resumed, which libvirt reports as migrating."""
         self._with_image: dict[str, str] = {}
         """The names of the domains that had a managed image in the latest scan."""
+        self._changes = 0
+        self._domains: list[Domain] = []
+        self._fixed_point: object = None
+        """The latest scan with all the records, if it has left them as they were."""
 
     def load(self) -> None:
         """Read the stored records; raise HypervisorError on failure."""
@@ -149,6 +155,7 @@ class DomainHistory:
             for uuid in self._departures.names.keys() - self._events.keys():
                 self._departures.discard(uuid)
         self._events = events | self._events
+        self._changes += 1
 
     def on_connection_lost(self) -> None:
         """Forget whatever a missed event could outdate."""
@@ -160,6 +167,7 @@ class DomainHistory:
         """Record a lifecycle event. Return True for a save, whose kind only a scan reveals."""
         if (meaning := _EVENTS.get((event, detail)) or _EVENTS.get(event)) is None:
             return False
+        self._changes += 1
         last = self._events.pop(uuid, None)
         self._events[uuid] = _Event(name, meaning, bool(last and last.meaning is Meaning.RUNNING))
         if len(self._events) > FENCING_MACHINES_MAX:
@@ -283,10 +291,27 @@ class DomainHistory:
     def begin_scan(self) -> Scan:
         """Return what `finish_scan` needs to leave the records of later events alone."""
         saved, discarded = dict(self._saved.names), dict(self._discarded.names)
-        return Scan(dict(self._events), dict(self._with_image), saved, discarded, dict(self.missed))
+        events, had_image = dict(self._events), dict(self._with_image)
+        return Scan(events, had_image, saved, discarded, dict(self.missed), self._changes)
 
     def finish_scan(self, scan: Scan, found: list[Observation]) -> list[Domain]:
-        """Update the records, and return the domains that libvirt lists or that may be on."""
+        """Update the records, and return the domains that libvirt lists or that may be on.
+
+        While neither the domains nor the records change, this returns the same list again.
+        """
+        before = self._copy_records()
+        if (inputs := (scan, found, before)) != self._fixed_point:
+            self._domains = self._conclude(scan, found)
+            self._fixed_point = inputs if self._copy_records() == before else None
+        self.retry_writes()
+        return self._domains
+
+    def _copy_records(self) -> object:
+        """Return all that `_conclude` reads. A record that is left out would go unnoticed."""
+        marks = dict(self.seen.names), dict(self._departures.names)
+        return self.begin_scan(), marks, list(self.ended), set(self._restored)
+
+    def _conclude(self, scan: Scan, found: list[Observation]) -> list[Domain]:
         domains = []
         for each in found:
             if (domain := self.judge(each)).departure:
@@ -311,7 +336,6 @@ class DomainHistory:
         for records in self._sets[1:]:
             for uuid in [each for each in records.names if each not in listed][:-VANISHED_MAX]:
                 records.discard(uuid)
-        self.retry_writes()
         return domains
 
     def list_departures(self, domains: Iterable[Domain]) -> dict[str, str]:

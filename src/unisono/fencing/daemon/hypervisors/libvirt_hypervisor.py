@@ -53,6 +53,9 @@ class LibvirtHypervisor:
         self._files = Files(None, {})
         self._scan: asyncio.Task[Inventory] | None = None
         self._scan_started_at = 0.0
+        self._listed: list[Domain] | None = None
+        self._inventory = Inventory(())
+        """The summary of `_listed`."""
         self._rescan: asyncio.Task[list[Domain]] | None = None
         self._settling: asyncio.Task[None] | None = None
         self._connections = Connections(self._libvirt, uri, log, self)
@@ -195,7 +198,11 @@ class LibvirtHypervisor:
                     self._changed()
 
     async def _read_inventory(self) -> Inventory:
-        found = await self._list()
+        if (found := await self._list()) is not self._listed:
+            self._listed, self._inventory = found, self._summarize(found)
+        return self._inventory
+
+    def _summarize(self, found: list[Domain]) -> Inventory:
         ended = self._history.ended.keys() - {d.uuid for d in found}
         departures = self._history.list_departures(found)
         return Inventory(
