@@ -7,6 +7,7 @@ import tracemalloc
 import weakref
 from collections.abc import Callable, Iterator
 from itertools import islice
+from unittest.mock import Mock
 
 import pytest
 
@@ -18,6 +19,7 @@ from unisono.store import limits
 from unisono.store.server.watches import read_changes
 from unisono.store.state import heap, object_table, tables
 from unisono.store.state.catalog import Catalog
+from unisono.store.state.dictionary import DictState
 from unisono.store.state.lock_table import Ticket
 from unisono.store.state.operations import Delete, Evict, Expire, SetQuota, Tick
 from unisono.store.state.store_clock import STORE_CLOCK
@@ -303,3 +305,15 @@ def test_many_locks_are_restored_in_short_steps_and_hidden_from_the_collector() 
     assert steps == [0, 1_023, 2_047, count]
     assert copy.locks.names == catalog.locks.names
     assert not any(map(gc.is_tracked, copy.locks.queues.values()))
+
+
+def test_transaction_searches_once_for_each_required_key(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The search ends at the first conflict, which is the usual result under contention."""
+    log, keys = Requests(), [*"abcd"]
+    log.call(("transaction", {}, dict.fromkeys(keys, b"1"), {}, {}))
+    state = log.items
+    required = {key: state._revision_of(key) for key in keys}
+    monkeypatch.setattr(DictState, "_revision_of", one := Mock(wraps=state._revision_of))
+    monkeypatch.setattr(type(state._items), "select", many := Mock(wraps=state._items.select))
+    assert state.transaction(required | {"b": 10**6}, {}, {}, {}) is None
+    assert (one.call_count, many.call_count) == (2, 0)
