@@ -18,7 +18,8 @@ from _thread import LockType
 from collections.abc import Awaitable, Callable, Generator, Iterable
 from contextlib import closing, contextmanager, suppress
 from datetime import timedelta
-from typing import Any, Final, TypeVar, TypeVarTuple
+from enum import Enum, auto
+from typing import Final, Generic, Protocol, TypeVar, TypeVarTuple, cast
 
 from unisono._base.errors import ClusterError, ConnectionLost, UsageError
 from unisono._os import forks, native
@@ -45,7 +46,13 @@ EXIT_SECONDS_MAX: Final = 3.0
 """How long an exiting process waits for each node that it has not closed."""
 FORK_SECONDS_MAX: Final = 2.0
 """How long a fork waits for the end of the loop's iteration."""
-_MISSING: Final = object()
+
+
+class _Missing(Enum):
+    RESULT = auto()
+
+
+_MISSING: Final = _Missing.RESULT
 _FORKED: Final = "The call belongs to the parent process: open a new node after fork()"
 
 
@@ -283,7 +290,7 @@ class LoopThread:
         self._has_ended = False
         self._thread_id = 0
         self._failure: BaseException | None = None
-        self._calls: dict[_LoopCall, bool] = {}
+        self._calls: dict[native.Wakeup, bool] = {}
         """The calls that are blocked. Whichever thread removes one may wake it."""
         started = native.new_lock()
         started.acquire()
@@ -334,7 +341,7 @@ class LoopThread:
         if self._has_ended or sys.is_finalizing():  # daemon threads no longer run then
             raise ConnectionLost("The node is closed")
         self.check_may_wait()
-        call = self._add_call()
+        call: _LoopCall[T] = self._add_call()
         try:
             self._schedule(self._start, call, work, arguments)
             self._wait(call)
@@ -349,8 +356,7 @@ class LoopThread:
             raise call.error
         if call.result is _MISSING:
             raise ConnectionLost("The node was closed during the call")
-        result: T = call.result
-        return result
+        return call.result
 
     def check_may_wait(self) -> None:
         """Raise UsageError if the caller keeps the loop from running, so that it could deadlock."""
@@ -364,7 +370,7 @@ class LoopThread:
         """Stop the loop, cancel its tasks and wait for the thread. This is idempotent."""
         if self.is_forked or sys.is_finalizing():
             return
-        ended = self._add_call()
+        ended: _LoopCall[None] = self._add_call()
         self._schedule(self._stop.set)
         self._wait(ended)
         if self._thread is not None:
@@ -374,7 +380,7 @@ class LoopThread:
         """Leave cleanly as the interpreter exits, so that nobody has to wait for a timeout."""
         if self._goodbye is not None:
             self._exiting_thread = native.thread_id()
-            call = self._add_call()
+            call: _LoopCall[object] = self._add_call()
             self._schedule(self._start, call, self._goodbye, ())
             self._wait(call, EXIT_SECONDS_MAX)  # a loop that is stuck could not enforce a deadline
 
@@ -386,8 +392,8 @@ class LoopThread:
         if hasattr(self, "_selector"):
             self._selector.close()
 
-    def _add_call(self) -> _LoopCall:
-        call = _LoopCall()
+    def _add_call(self) -> _LoopCall[T]:
+        call: _LoopCall[T] = _LoopCall()
         self._calls[call] = True
         return call
 
@@ -396,15 +402,15 @@ class LoopThread:
             with suppress(RuntimeError):  # the loop has just closed, and `_end` follows
                 self._loop.call_soon_threadsafe(callback, *arguments)
 
-    def _wait(self, call: _LoopCall, seconds: float | None = None) -> None:
+    def _wait(self, call: native.Wakeup, seconds: float | None = None) -> None:
         if self._has_ended:  # the loop may have ended before it saw this call
             self._wake(call)
         call.wait(seconds)
 
     def _start(
-        self, call: _LoopCall, work: Callable[[*Ts], Awaitable[object]], arguments: tuple[*Ts]
+        self, call: _LoopCall[T], work: Callable[[*Ts], Awaitable[T]], arguments: tuple[*Ts]
     ) -> None:
-        def finish(future: asyncio.Future[object]) -> None:
+        def finish(future: asyncio.Future[T]) -> None:
             call.settle(future)
             self._wake(call)
 
@@ -416,7 +422,7 @@ class LoopThread:
         else:
             call.future.add_done_callback(finish)
 
-    def _wake(self, call: _LoopCall) -> None:
+    def _wake(self, call: native.Wakeup) -> None:
         if self._calls.pop(call, False):
             call.send()
 
@@ -430,18 +436,18 @@ class LoopThread:
             raise ConnectionLost(_FORKED)
 
 
-class _LoopCall(native.Wakeup):
+class _LoopCall(native.Wakeup, Generic[T]):
     """A call that is waiting for the loop. It is woken without an outcome if the loop ends."""
 
     __slots__ = ("error", "future", "result")
 
     def __init__(self) -> None:
         super().__init__()
-        self.future: asyncio.Future[object] | None = None
-        self.result: Any = _MISSING
+        self.future: asyncio.Future[T] | None = None
+        self.result: T | _Missing = _MISSING
         self.error: BaseException | None = None
 
-    def settle(self, future: asyncio.Future[object]) -> None:
+    def settle(self, future: asyncio.Future[T]) -> None:
         try:
             self.result = future.result()
         except asyncio.CancelledError:
@@ -449,14 +455,22 @@ class _LoopCall(native.Wakeup):
         except BaseException as error:  # noqa: BLE001  # re-raised in the caller
             self.error = error
 
-    def abandon(self, undo: Callable[[Any], object] | None) -> None:
-        def finish(future: asyncio.Future[object]) -> None:
+    def abandon(self, undo: Callable[[T], object] | None) -> None:
+        def finish(future: asyncio.Future[T]) -> None:
             if undo is not None and not future.cancelled() and future.exception() is None:
                 undo(future.result())
 
         if self.future is not None:
             self.future.cancel()
             self.future.add_done_callback(finish)
+
+
+class _OwnedLock(Protocol):
+    """An `RLock`, whose stubs lack `_is_owned`."""
+
+    def acquire(self, *, timeout: float = -1) -> bool: ...
+    def release(self) -> None: ...
+    def _is_owned(self) -> bool: ...
 
 
 class _FairLock:
@@ -469,15 +483,15 @@ class _FairLock:
 
     def __init__(self) -> None:
         self._gate = native.new_rlock()
-        self._owner: Any = native.new_rlock()
+        self._owner = cast("_OwnedLock", native.new_rlock())
 
     def acquire(self, seconds: float = -1) -> bool:
         if self._owner._is_owned():  # another thread may be waiting for us in the gate
-            return bool(self._owner.acquire())
+            return self._owner.acquire()
         if not self._gate.acquire(timeout=seconds):
             return False
         try:
-            return bool(self._owner.acquire(timeout=seconds))
+            return self._owner.acquire(timeout=seconds)
         finally:
             self._gate.release()
 

@@ -9,7 +9,7 @@ import asyncio
 from collections import Counter, OrderedDict
 from collections.abc import Awaitable, Callable, Hashable
 from contextlib import suppress
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias, TypeVar
 
 from unisono._base.errors import UsageError
 from unisono.store.limits import KEY_PAGE_BYTES, KEYS_PER_PAGE_MAX, WATCH_HISTORY_BYTES_MIN
@@ -26,12 +26,13 @@ _GROUP_LOOKUPS: Final = 50
 """The number of look-ups that take as long as decoding a small group of events."""
 OFFER_SECONDS: Final = 0.1
 """How long other consumers stay asleep while those that were woken have not reserved the job."""
+T = TypeVar("T")
 Waiters: TypeAlias = OrderedDict[asyncio.Future[bool], None]
 Release: TypeAlias = Callable[[Waiters], object]
 """Completes one client's waiters. It may take its time, since a client can have thousands."""
 
 
-def complete(waiter: asyncio.Future[Any], result: int = True) -> None:
+def complete(waiter: asyncio.Future[T], result: T) -> None:
     """End a wait, unless it has already ended."""
     if not waiter.done():
         waiter.set_result(result)
@@ -40,7 +41,7 @@ def complete(waiter: asyncio.Future[Any], result: int = True) -> None:
 def release_all(waiters: Waiters) -> None:
     """Complete waiters immediately."""
     for waiter in waiters:
-        complete(waiter)
+        complete(waiter, True)
 
 
 class Changes:

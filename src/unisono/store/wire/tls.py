@@ -18,7 +18,7 @@ from datetime import datetime
 from functools import cached_property, lru_cache
 from math import inf
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final, TypedDict, cast
 
 from unisono._base.errors import ConfigError, PermissionDenied, UsageError
 from unisono._base.limits import KIB, MIB
@@ -50,6 +50,15 @@ _VALIDITY: Final = re.compile(rb"\x17\x0d\d{12}Z(?:\x17\x0d(\d{12}Z)|\x18\x0f)")
 """Two times in DER. The second one is captured if it is before 2050 (RFC 5280, section 4.1.2.5)."""
 
 
+class _Certificate(TypedDict, total=False):
+    """Some fields of the result of `getpeercert`."""
+
+    subject: tuple[tuple[tuple[str, str], ...], ...]
+    subjectAltName: tuple[tuple[str, str], ...]
+    serialNumber: str
+    notAfter: str
+
+
 class TlsStream:
     """A `RawSocket`. Its methods raise BlockingIOError, or another OSError such as SSLError."""
 
@@ -70,7 +79,7 @@ class TlsStream:
         if renews and name and not context.check_hostname:
             name = RENEWALS_PREFIX + name
         self._tls = context.wrap_bio(self._incoming, self._outgoing, host is None, name)
-        self._read: Callable[..., Any] = self._tls.read
+        self._read = cast("Callable[[int, memoryview], int]", self._tls.read)
         """Given a buffer, it returns the size of one record. The stubs do not say so."""
         self._unsent: bytes | memoryview = b""
         self._accepted = 0
@@ -84,8 +93,8 @@ class TlsStream:
         return bool(self._unsent)
 
     @cached_property
-    def _certificate(self) -> dict[str, Any]:
-        return dict(self._tls.getpeercert() or {})
+    def _certificate(self) -> _Certificate:
+        return cast("_Certificate", self._tls.getpeercert() or {})
 
     @property
     def peer_name(self) -> str:

@@ -4,7 +4,7 @@ import argparse
 from collections.abc import Sequence
 from datetime import datetime
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from unisono._os.command import CommandParser, make_output_private
 from unisono.store.client.aio.job_queue import Queue
@@ -108,9 +108,9 @@ def _describe(job: JobInfo[object]) -> dict[str, object]:
     return fields | times | {"holder": job.holder and job.holder._asdict()}
 
 
-def _format(name: str, value: Any) -> str:
+def _format(name: str, value: object) -> str:
     if value is None and name != "value":
         return "-"
-    if name == "holder":
+    if name == "holder" and isinstance(value, dict):
         value = "{client} on {host} (pid {pid})".format_map(value)
     return common.format_value(value)

@@ -737,7 +737,7 @@ class Reads:
         key, waiters = self.woken.popitem(last=False)
         if waiters:
             with self._measure_step(self._spend_on_wakeup):
-                complete(waiters.popitem(last=False)[0])
+                complete(waiters.popitem(last=False)[0], True)
         if waiters:
             self.woken[key] = waiters
         self.schedule_wakeups()

@@ -2,14 +2,14 @@
 
 from collections import Counter
 from collections.abc import Callable
-from typing import Any, Protocol, TypeVar
+from typing import Protocol, Self, TypeVar
 
 from unisono._base.errors import CsError
 from unisono._daemon.time_shares import Budget, Demand, Stopwatch
 from unisono._os.lease_host import ProcessIdentity
 from unisono._os.peer_guard import PeerGuard
 from unisono.store.server.clients import Principal
-from unisono.store.server.gateway.budget import Identity
+from unisono.store.server.gateway.budget import Buffered, Identity
 from unisono.store.server.member import Member
 from unisono.store.server.queries import Query
 from unisono.store.wire import messages
@@ -47,11 +47,11 @@ class Host(Protocol[C_contra]):
         """Discard a connection."""
 
 
-class Requester(Protocol):
+class Requester(Buffered, Protocol):
     """See `Connection` for the meaning of each attribute."""
 
-    host: Host[Any]
-    identity: Identity[Any]
+    host: Host[Self]
+    identity: Identity[Self]
     client: Principal
     hello: messages.Hello | None
 

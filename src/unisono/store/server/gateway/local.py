@@ -15,7 +15,7 @@ import socket
 import sys
 from collections.abc import AsyncGenerator, Callable, Collection, Container, Iterable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
-from typing import Any, Final
+from typing import Final, TypeVar
 
 from unisono._base.errors import ConfigError, UnisonoError, UsageError
 from unisono._base.ids import Credentials, Pid
@@ -70,13 +70,16 @@ async def _remove_socket(bound: Listener) -> None:
         await close_in_thread(bound.close)
 
 
+_Address = TypeVar("_Address")
+
+
 class Accepting:
     """A listening socket. A forked child closes its copy, which would strand new clients."""
 
     def __init__(
         self,
         stream: socket.socket,
-        on_accept: Callable[[socket.socket, Any], None],
+        on_accept: Callable[[socket.socket, _Address], None],
         release: Callable[[], None] = lambda: None,
         *,
         watches_path: bool = False,
