@@ -21,7 +21,7 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import chain, islice
 from math import inf
-from typing import Any, Final, NamedTuple, assert_never
+from typing import Final, NamedTuple, assert_never
 
 from msgspec import DecodeError, Struct, msgpack
 
@@ -104,6 +104,7 @@ from unisono.store.wire.calls import (
     QueueCalls,
     TransactionCalls,
 )
+from unisono.store.wire.keys import StoredKey
 from unisono.store.wire.payloads import (
     Failure,
     Run,
@@ -628,7 +629,9 @@ class Catalog:
         self.objects.reschedule(target, plan_visit(timers, offset))
         self._effects.append(TimersChanged(target.row.name))
 
-    def _settle_timers(self, target: CatalogObject, timers: Timers[Any]) -> None:
+    def _settle_timers(
+        self, target: CatalogObject, timers: Timers[StoredKey] | Timers[int]
+    ) -> None:
         """Keep an object's schedule up to date. Only started timers need a conversion first."""
         target.had_timers, name = timers.count > 0, STORE_CLOCK
         if (old := target.schedule) is not None:

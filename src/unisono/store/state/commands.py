@@ -11,7 +11,6 @@ from contextlib import contextmanager
 from functools import partial
 from itertools import chain
 from typing import (
-    Any,
     ClassVar,
     Final,
     NamedTuple,
@@ -28,10 +27,11 @@ from unisono.replication.levels import RAISE_ADVICE
 from unisono.store.state.lease_records import LeaseRecord
 from unisono.store.state.leases import LeaseTable, ObjectLeases
 from unisono.store.state.operations import Tick
-from unisono.store.state.timers import Timer, Timers
+from unisono.store.state.timers import Timers
 from unisono.store.state.tracked_values import CLOSED_UNDO_LOG, Collection, Journal, Tracked
 from unisono.store.wire.calls import CommandType, Declaration, LockCalls, Need, QueryType
 from unisono.store.wire.import_rows import HEAD_BYTES, Valued, join_value
+from unisono.store.wire.keys import StoredKey
 from unisono.store.wire.payloads import Failure, Run, split_run, split_runs
 from unisono.store.wire.plain_values import are_atom_types, decode, decode_unchecked, encode
 
@@ -174,16 +174,18 @@ def table_command(
 
 # -- running them ----------------------------------------------------------------------------------
 
+_TICKETS: Final = range(2**63)
+
 
 def find_table_command(
-    kind: str, name: str, arguments: tuple[Any, ...], level: int
+    kind: str, name: str, arguments: tuple[object, ...], level: int
 ) -> Callable[..., object]:
     """Return the method for a call, or raise UsageError. Sessions store that, so it is fixed."""
     spec = TABLE_COMMANDS.get((kind, name))
     if spec and spec.call.level > level:
         spec = None
     if kind == LockCalls.kind:
-        if spec and (*map(type, arguments),) == spec.types and 0 <= arguments[0] < 2**63:
+        if spec and (*map(type, arguments),) == spec.types and arguments[0] in _TICKETS:
             return spec.function
         raise UsageError(f"malformed lock command {name!r:.40}")
     if spec and len(arguments) == len(spec.types) and all(map(isinstance, arguments, spec.types)):
@@ -213,7 +215,7 @@ class ObjectState(Tracked):
         """Create an empty object, which hands out only revisions and IDs above `floor`."""
         super().__init__(Journal())
         self.leases = ObjectLeases(leases)
-        self.timers: Timers[Any] | None = None
+        self.timers: Timers[StoredKey] | Timers[int] | None = None
         self._parts: tuple[Tracked, ...] = ()
         """The objects that hold the rest of its state, and share its journal."""
 
@@ -337,7 +339,7 @@ class ObjectState(Tracked):
         """Advance the clock of an object that has `timers`, and handle those that run out."""
         assert self.timers is not None
         with self._changing(index, token_base, tick.time_ns // 10**9):
-            self._on_due(self.timers.advance(tick, member.hex(), token_base + index))
+            self._advance_timers(tick, member.hex(), token_base + index)
 
     def end_lease(
         self, lease: int, count_max: int, index: int, token_base: int, time: int = 0
@@ -374,8 +376,8 @@ class ObjectState(Tracked):
     def _remove_holdings(self, lease: int, count_max: int) -> int:
         return 0
 
-    def _on_due(self, due: list[tuple[Timer, Any]]) -> None:
-        """Replace or cancel each of the timers that have run out, which come with their keys."""
+    def _advance_timers(self, tick: Tick, member: str, tick_id: int) -> None:
+        """Call `Timers.advance`, and replace or cancel each of the timers that have run out."""
         raise NotImplementedError
 
     # -- images ------------------------------------------------------------------------------------

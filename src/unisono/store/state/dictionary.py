@@ -39,6 +39,7 @@ from unisono.store.limits import (
 from unisono.store.state.commands import ObjectState, clock_query, command, query
 from unisono.store.state.containers import containers
 from unisono.store.state.leases import LeaseTable
+from unisono.store.state.operations import Tick
 from unisono.store.state.tables import UNSET, KeyTable, NumberTable
 from unisono.store.state.timers import DUE, SERIAL, TIMER_COLUMNS, Timer, Timers
 from unisono.store.state.tracked_values import Collection, Journal, Tracked
@@ -651,6 +652,9 @@ class DictState(ObjectState):
         keys = [KeyTable.unpack(each[len(prefix) :]) for each in self._leased.scan(prefix)]
         self._commit({}, {}, keys, "expire")
         return min(len(keys), count_max)
+
+    def _advance_timers(self, tick: Tick, member: str, tick_id: int) -> None:
+        self._on_due(self.timers.advance(tick, member, tick_id))
 
     def _on_due(self, due: list[tuple[Timer, StoredKey]]) -> None:
         keys, token_base = [], self._context.token_base

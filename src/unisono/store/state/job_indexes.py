@@ -1,6 +1,6 @@
 """What each member derives from the jobs of a `Queue`, so that no call has to visit them all."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, MutableMapping
 from hashlib import sha256
 from itertools import chain, islice
 from typing import Final, NamedTuple
@@ -49,7 +49,7 @@ class JobIndexes:
     def __init__(self) -> None:
         self._lanes: list[dict[int, SortedList[int]]] = [{} for _ in JOB_STATES]
         """The places of waiting jobs and the IDs of the others. Only ready ones have priorities."""
-        self.moved: dict[int, int] = containers.get().new_dict()
+        self.moved: MutableMapping[int, int] = containers.get().new_dict()
         """The waiting jobs whose place is not their ID, by place."""
         self.counts = [0] * len(JOB_STATES)
         self.tickets: dict[int, dict[int, int]] = {}

@@ -39,6 +39,7 @@ from unisono.store.state.job_rows import (
     read_ticket,
 )
 from unisono.store.state.job_table import JOB_OVERHEAD_BYTES, JobTable
+from unisono.store.state.operations import Tick
 from unisono.store.state.tables import NUMBER_BYTES, KeyTable
 from unisono.store.state.timers import Timer
 from unisono.store.wire.calls import Columns, DumpPage, JobRow, QueueCalls, as_row
@@ -655,6 +656,9 @@ class QueueState(JobTable):
         self._requeue(job, old, new._replace(place=self.last_id), pause_ms)
 
     # -- timers and leases -------------------------------------------------------------------------
+
+    def _advance_timers(self, tick: Tick, member: str, tick_id: int) -> None:
+        self._on_due(self.timers.advance(tick, member, tick_id))
 
     def _on_due(self, due: list[tuple[Timer, int]]) -> None:
         """Handle the timers. They have no renewals to lose, so a restore does not restart them."""

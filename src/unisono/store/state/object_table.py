@@ -125,7 +125,7 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
     """
 
     def __init__(self, leases: LeaseTable) -> None:
-        self.running: dict[bytes, CatalogObject] = containers.get().new_directory()
+        self.running: MutableMapping[bytes, CatalogObject] = containers.get().new_directory()
         """The objects that are not packed. They include all that have their own clock."""
         self.names: SortedList[bytes] = SortedList()
         self.queues = QueueIndex()
@@ -134,7 +134,7 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
         """The size of all watch histories."""
         self.history_growth = 0
         self._leases = leases
-        self._packed: dict[bytes, bytes] = containers.get().new_dict()
+        self._packed: MutableMapping[bytes, bytes] = containers.get().new_dict()
         self._cache: OrderedDict[bytes, None] = OrderedDict()
         self._histories: SortedList[bytes] = SortedList()
         """The epoch and name of each object that has a watch history."""

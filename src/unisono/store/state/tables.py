@@ -22,17 +22,17 @@ import sys
 from abc import abstractmethod
 from array import array
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, MutableMapping, Sequence
 from heapq import heappop, heappush
 from itertools import chain, islice, takewhile
 from operator import add, attrgetter, methodcaller
 from struct import Struct as Layout
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar, cast, overload
 
 from msgspec import Struct
 
 from unisono.store.limits import IMAGE_RECORD_BYTES, KEY_PAGE_BYTES, KEYS_PER_PAGE_MAX
-from unisono.store.state.containers import containers
+from unisono.store.state.containers import BlockList, containers
 from unisono.store.state.heap import Blocks, new_block
 from unisono.store.state.tracked_values import Collection, Journal
 from unisono.store.wire.keys import StoredKey
@@ -79,7 +79,7 @@ class _Ranking:
     __slots__ = ("minima", "order", "stale")
 
     def __init__(self) -> None:
-        self.minima: dict[bytes, int] = containers.get().new_dict()
+        self.minima: MutableMapping[bytes, int] = containers.get().new_dict()
         self.order: SortedList[tuple[int, bytes]] = SortedList()
         self.stale: set[bytes] = set()
         """The pages whose minimum may have changed, or that may be gone."""
@@ -442,9 +442,9 @@ class Table(Collection, Mapping[K, bytes]):
         self._epoch += 1
         return _stream_pages(labels, self._bounds[::-1], Blocks(reversed(self._pages)))
 
-    def load(self, entries: list[bytes], *fields: Any) -> None:
+    def load(self, entries: list[bytes], *fields: object) -> None:
         """Append the page of a record, without any work in Python for each entry."""
-        bound, cells = fields
+        bound, cells = cast("tuple[bytes, bytes]", fields)
         page = self._new_page(entries, _swap_if_big_endian(array("Q", cells)))
         if len(page.cells) != self.width * len(entries):
             raise ValueError("the entries and columns of a page do not match")
@@ -548,7 +548,11 @@ class KeyTable(Table[StoredKey]):
         entries = self._list_entries(max(stem, self.pack(start)))
         return takewhile(methodcaller("startswith", stem), entries)
 
-    def scan(self, prefix: StoredKey, start: StoredKey = "") -> Iterator[Any]:
+    @overload
+    def scan(self, prefix: bytes) -> Iterator[bytes]: ...
+    @overload
+    def scan(self, prefix: StoredKey, start: StoredKey = "") -> Iterator[StoredKey]: ...
+    def scan(self, prefix: StoredKey, start: StoredKey = "") -> Iterator[StoredKey]:
         """Iterate over the keys from `start` on that have `prefix`. All have the empty string."""
         return map(self.unpack, self._scan_entries(prefix, start))
 
@@ -670,7 +674,7 @@ class SortedList(Generic[Item]):
     __slots__ = ("_blocks", "_bounds")
 
     def __init__(self) -> None:
-        self._blocks: list[list[Item]] = containers.get().new_blocks([])
+        self._blocks: BlockList[list[Item]] = containers.get().new_blocks([])
         self._bounds: list[Item] = []
         """For each block but the last, an upper bound that is below all items of the next one."""
 

@@ -6,7 +6,7 @@ raises, and reject changes outside a command.
 
 from abc import abstractmethod
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn, TypeAlias
+from typing import TYPE_CHECKING, ClassVar, Final, NoReturn, TypeAlias
 
 from unisono._base.errors import UsageError
 from unisono.store.wire.plain_values import ATOMS
@@ -53,7 +53,7 @@ class Collection:
         """Return the contents as of this call, as encoded lists `[*labels, entries, *fields]`."""
 
     @abstractmethod
-    def load(self, entries: list[bytes], *fields: Any) -> None:
+    def load(self, entries: list[bytes], *fields: object) -> None:
         """Add the next record of `snapshot`. Raises ValueError or TypeError if it is malformed."""
 
 

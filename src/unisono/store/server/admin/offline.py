@@ -9,7 +9,7 @@ from functools import partial
 from itertools import takewhile
 from operator import methodcaller
 from pathlib import Path
-from typing import Any, Literal, TypeAlias, cast
+from typing import Any, Literal, Protocol, TypeAlias, cast, runtime_checkable
 
 from unisono._base.conditions import Code, Condition
 from unisono._base.errors import StorageError, UsageError, WireError
@@ -150,10 +150,17 @@ def export_objects(
     return target.count
 
 
+@runtime_checkable
+class _Dumpable(Protocol):
+    def dump(self, clock_ms: float, start: object, /) -> DumpPage:
+        """Return the first page, or the one that the previous page has named."""
+
+
 def _dump(target: CatalogObject, store_clock_ms: int) -> Iterator[DumpPage]:
     """Yield the pages of an object, with its timers as they were at the last tick."""
-    state: Any = target.state
+    state = target.state
     clock_ms = state.timers.clock_ms if state.timers else 0
+    assert isinstance(state, _Dumpable)
     if target.schedule:
         clock_ms = store_clock_ms + target.schedule.offset_ms
     yield (page := state.dump(clock_ms, None))

@@ -15,14 +15,17 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator, MutableMapping
 from contextlib import contextmanager
 from itertools import count
-from typing import Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Final, Generic, TypeAlias, cast, overload
 
 from unisono._base.errors import StorageError
 from unisono._base.limits import MIB
 from unisono.store import limits
-from unisono.store.state.containers import Containers, containers
+from unisono.store.state.containers import BlockList, Containers, K, T, V, containers
 from unisono.store.state.leases import LeaseTable
 from unisono.store.state.store_clock import StoreClock
+
+if TYPE_CHECKING:
+    from unisono.store.state.tables import _Leaf
 
 CACHE_BYTES: Final = 4 * MIB
 OBJECTS_CACHED_MAX: Final = limits.UNPACKED_OBJECTS_MAX + 256
@@ -70,20 +73,20 @@ class Pager(Containers):
         self.objects = _Cache(self, OBJECTS_CACHED_MAX, lambda _: 1, self._dump, self._load)
         self._shared: dict[int, object] = {}
 
-    def new_blocks(self, first: object) -> Any:
+    def new_blocks(self, first: T) -> BlockList[T]:
         """Return a list of blocks."""
         while self.dropped:
             for number in self.dropped.pop():
                 self.values.delete((_BLOCK_OWNER, number))
-        blocks = _PagedBlocks(self, array("Q"))
+        blocks: _PagedBlocks[T] = _PagedBlocks(self, array("Q"))
         blocks[:] = [first]
         return blocks
 
-    def new_dict(self) -> Any:
+    def new_dict(self) -> MutableMapping[K, V]:
         """Return a mapping of numbers or bytes to numbers or bytes."""
         return _PagedDict(self, has_objects=False)
 
-    def new_directory(self) -> Any:
+    def new_directory(self) -> MutableMapping[bytes, T]:
         """Return a mapping of names to running objects."""
         return _PagedDict(self, has_objects=True)
 
@@ -91,25 +94,26 @@ class Pager(Containers):
         """Return a list that stays empty, since nobody watches this state."""
         return _Sink()
 
-    def new_spool(self) -> "_Spool":
+    def new_spool(self) -> "_Spool[T]":
         """Return a list that can only be appended to and iterated over."""
         return _Spool(self)
 
-    def execute(self, statement: str, *parameters: object) -> Any:
+    def execute(self, statement: str, *parameters: object) -> int | bytes | None:
         """Run a statement, and return the first value of its result, or None."""
         try:
             row = self._database.execute(statement, parameters).fetchone()
         except sqlite3.Error as error:
             raise _FileError(error) from error
-        return row and row[0]
+        return row[0] if row else None
 
     def write(self, key: _Key, data: bytes) -> None:
         """Put an item into the file."""
         self.execute("REPLACE INTO items VALUES (?, ?, ?)", *key, data)
 
-    def read(self, key: _Key) -> Any:
+    def read(self, key: _Key) -> bytes | None:
         """Return the data of an item in the file, or None."""
-        return self.execute("SELECT data FROM items WHERE owner = ? AND key = ?", *key)
+        data = self.execute("SELECT data FROM items WHERE owner = ? AND key = ?", *key)
+        return cast("bytes | None", data)
 
     def _dump(self, value: object) -> bytes:
         pickler = pickle.Pickler(file := io.BytesIO())
@@ -136,12 +140,13 @@ class Pager(Containers):
         self.objects.items.clear()
 
 
-def _measure(value: Any) -> int:
+def _measure(value: object) -> int:
     if type(value) is list:
         return _SLOT_BYTES + _ITEM_BYTES * len(value)
     if isinstance(value, int | bytes):
         return _SLOT_BYTES + value.__sizeof__()
-    return int(_SLOT_BYTES + value.size_bytes + _ITEM_BYTES * len(value.entries))
+    page = cast("_Leaf", value)
+    return _SLOT_BYTES + page.size_bytes + _ITEM_BYTES * len(page.entries)
 
 
 class _Cache:
@@ -183,8 +188,8 @@ class _Cache:
             self._pager.write(key, self._encode(value))
 
 
-class _PagedBlocks:
-    """As much of a list as the tables use."""
+class _PagedBlocks(Generic[T]):
+    """A `BlockList` that has only the numbers of its blocks."""
 
     __slots__ = ("_numbers", "_pager")
 
@@ -194,14 +199,22 @@ class _PagedBlocks:
     def __len__(self) -> int:
         return len(self._numbers)
 
+    def __iter__(self) -> Iterator[T]:
+        return (self[index] for index in range(len(self)))
+
+    @overload
+    def __getitem__(self, index: int) -> T: ...
+    @overload
+    def __getitem__(self, index: slice) -> list[T]: ...
     def __getitem__(self, index: int | slice) -> object:
         get = self._pager.values.get
         if isinstance(index, slice):
             return [get((_BLOCK_OWNER, number)) for number in self._numbers[index]]
         return get((_BLOCK_OWNER, self._numbers[index]))
 
-    def __setitem__(self, index: int | slice, value: Any) -> None:
+    def __setitem__(self, index: int | slice, value: T | Iterable[T]) -> None:
         if isinstance(index, slice):
+            assert isinstance(value, Iterable)
             for number in self._numbers[index]:
                 self._pager.values.delete((_BLOCK_OWNER, number))
             self._numbers[index] = array("Q", map(self._add, value))
@@ -224,7 +237,7 @@ class _PagedBlocks:
         self._pager.dropped.append(self._numbers)  # this may interrupt any change of the cache
 
 
-class _PagedDict(MutableMapping[int | bytes, object]):
+class _PagedDict(MutableMapping[K, T]):
     """A mapping without None among its values."""
 
     def __init__(self, pager: Pager, *, has_objects: bool) -> None:
@@ -238,24 +251,25 @@ class _PagedDict(MutableMapping[int | bytes, object]):
     def __len__(self) -> int:
         return self._count
 
-    def __getitem__(self, key: int | bytes) -> object:
+    def __getitem__(self, key: K) -> T:
         if not self._count or (value := self._cache.get((self._owner, key))) is None:
             raise KeyError(key)
-        return value
+        return cast("T", value)
 
-    def __setitem__(self, key: int | bytes, value: object) -> None:
+    def __setitem__(self, key: K, value: T) -> None:
         self._count += key not in self
         self._cache.put((self._owner, key), value)
 
-    def __delitem__(self, key: int | bytes) -> None:
+    def __delitem__(self, key: K) -> None:
         self._count -= key in self
         self._cache.delete((self._owner, key))
 
-    def __iter__(self) -> Iterator[int | bytes]:
+    def __iter__(self) -> Iterator[K]:
         self._cache.shrink(0)
+        key: int | bytes | None
         query, key = "SELECT min(key) FROM items WHERE owner = ? AND key > ?", -1
         while (key := self._pager.execute(query, self._owner, key)) is not None:
-            yield key
+            yield cast("K", key)
 
 
 class _Sink(list[bytes]):
@@ -266,14 +280,14 @@ class _Sink(list[bytes]):
         pass
 
 
-class _Spool:
+class _Spool(Generic[T]):
     def __init__(self, pager: Pager) -> None:
         self._pager, self._owner, self._count = pager, next(pager.numbers), 0
 
-    def append(self, item: object, /) -> None:
+    def append(self, item: T, /) -> None:
         self._pager.write((self._owner, self._count), pickle.dumps(item))
         self._count += 1
 
-    def __iter__(self) -> Iterator[Any]:
+    def __iter__(self) -> Iterator[T]:
         keys = ((self._owner, number) for number in range(self._count))
-        return map(pickle.loads, map(self._pager.read, keys))
+        return map(pickle.loads, cast("Iterator[bytes]", map(self._pager.read, keys)))
