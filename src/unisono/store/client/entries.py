@@ -246,7 +246,7 @@ class JobInfo(Job[V]):
     )
 
     def __init__(self, queue: str, row: JobRecord, decode: Callable[[bytes], V]) -> None:
-        super().__init__(queue, row, decode)
+        super().__init__(queue, row[:5], decode)
         if len(row) < len(JobRecord._fields):  # a member of 0.6.0 has answered
             return
         record = JobRecord._make(row[: len(JobRecord._fields)])

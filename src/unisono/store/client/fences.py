@@ -21,7 +21,7 @@ from contextvars import Context, ContextVar, copy_context
 from datetime import timedelta
 from functools import partial
 from math import inf
-from typing import Any, Final, TypeVar
+from typing import Final, Protocol, TypeAlias, TypeVar
 
 from msgspec import Struct
 
@@ -31,7 +31,6 @@ from unisono._base.text import show_value
 from unisono._os.lease_host import lease_host
 
 TOKEN_MAX: Final = 2**63 - 1
-_Class = TypeVar("_Class", bound=type[Any])
 
 
 # -- Fences ----------------------------------------------------------------------------------------
@@ -272,7 +271,18 @@ def context_without_deadline() -> Context:
 # -- Blocks whose exit fails -----------------------------------------------------------------------
 
 
-def watch_exit(manager: Any, callback: Callable[[object], object]) -> object:
+LastExit: TypeAlias = tuple[tuple[int, int] | None, Callable[[], object]]
+"""The frame and the line that last looked up `__exit__`, and a weak reference to the result."""
+
+
+class _Watched(Protocol):
+    _last_exit: LastExit
+
+
+_Class = TypeVar("_Class", bound=type[_Watched])
+
+
+def watch_exit(manager: _Watched, callback: Callable[[object], object]) -> object:
     """Run `callback` when the `with` statement ends, unless the result has been dropped by then.
 
     Call this directly from `__enter__` or `__aenter__`, before that waits. It does nothing unless a
@@ -294,7 +304,7 @@ def watched_exit(cls: _Class) -> _Class:
     """Prepare a context manager's class for `watch_exit`."""
     name = "__exit__" if hasattr(cls, "__exit__") else "__aexit__"
     setattr(cls, name, _Exit(getattr(cls, name)))
-    cls._last_exit = None, None
+    cls._last_exit = None, lambda: None
     return cls
 
 
@@ -304,7 +314,7 @@ class _Exit:
     def __init__(self, function: Callable[..., object]) -> None:
         self._function = function
 
-    def __get__(self, manager: Any, _owner: object = None) -> Callable[..., object]:
+    def __get__(self, manager: _Watched | None, _owner: object = None) -> Callable[..., object]:
         if manager is None:
             return self._function
         bound = partial(self._function, manager)  # a bound method would be dropped before the call

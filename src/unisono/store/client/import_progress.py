@@ -130,7 +130,9 @@ class QueueProgress:
     def advance(self, batch: ImportBatch) -> ImportBatch:
         """Return the jobs of the next batch that have not been imported before."""
         marks = self._marks if self._total is None else ()
-        for row in batch.rows:
+        rows = [row for row in batch.rows if isinstance(row, JobImport)]
+        assert len(rows) == len(batch.rows)
+        for row in rows:
             self._count += 1
             # What is left of a delay differs between any two exports.
             self._hash.update(encode(row._replace(delay_ms=0) if row.id and row.delay_ms else row))
@@ -138,14 +140,14 @@ class QueueProgress:
                 if mark.jobs == self._count and mark.digest == self._hash.digest():
                     self._own, self.tally = mark, Tally(mark.jobs)
         start = max(len(batch.rows) - (self._count - self._own.jobs), 0)
-        if ids := [*self._old_ids, *(x.id for x in batch.rows if x.id)]:
+        if ids := [*self._old_ids, *(x.id for x in rows if x.id)]:
             self._old_ids = min(ids), max(ids)
-        rows = batch.rows[start:]
+        rows = rows[start:]
         for low, high in (x.old_ids for x in self._marks if x.old_ids and x != self._own):
             rows = [x._replace(may_be_imported=True) if low <= x.id <= high else x for x in rows]
         # The queue's newer jobs may be copies from this file whose IDs happen to be in it too.
         rows = [x if x.id <= self._own.last_id else x._replace(id=0) for x in rows]
-        return batch._replace(rows=rows, lines=batch.lines[start:])
+        return batch._replace(rows=[*rows], lines=batch.lines[start:])
 
     def move_mark(self) -> tuple[bytes, bytes]:
         """Return the queue's marks before and after the last batch."""

@@ -1,9 +1,9 @@
 """The renewal of a client's leases, by the rules in `unisono._base.holds`. No I/O."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from itertools import count
 from math import inf
-from typing import Any
+from typing import cast
 
 from unisono._base.errors import PermissionDenied, WireError
 from unisono._base.holds import RENEWALS_PER_LEASE, Hold, LeaseKeeper, LeaseState
@@ -82,9 +82,9 @@ class Keeper(LeaseKeeper):
             state.pending = 0
         del renewals[answer.id]
 
-    def _confirm(self, state: LeaseState, sent_at: float, notices: Any) -> None:
+    def _confirm(self, state: LeaseState, sent_at: float, notices: Iterable[list[object]]) -> None:
         try:
-            state.notices = {*map(tuple, notices)}
+            state.notices = cast("set[tuple[str, int]]", {*map(tuple, notices)})
         except TypeError as error:
             raise WireError(f"malformed renewal: {error}") from error
         self._extend(state, sent_at)

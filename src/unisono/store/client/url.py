@@ -11,7 +11,7 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from math import inf
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypedDict, TypeVar
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypedDict, TypeVar, cast
 from urllib.parse import quote, unquote
 
 from unisono._base.errors import UsageError
@@ -80,6 +80,19 @@ class Options(TypedDict, total=False):
     member_uid: int | None
     protocol: str | None
     reconnect: bool | None
+
+
+class _ParsedOptions(TypedDict, total=False):
+    """The results of the parsers in `_OPTIONS`."""
+
+    credentials: str
+    lease: float
+    reads: str
+    timeout: float
+    namespace: str
+    member_uid: int
+    protocol: str
+    reconnect: bool
 
 
 class Url(NamedTuple):
@@ -301,13 +314,13 @@ def _parse_option(name: str, text: str) -> object:
         raise UsageError(f"invalid option {name}={text}: expected {expected}") from None
 
 
-def _apply_options(url: Url, options: Mapping[str, Any]) -> Url:
+def _apply_options(url: Url, options: Mapping[str, object]) -> Url:
     for name in options:
         if name not in _OPTIONS:
             raise UsageError(f"unknown option {name!r}: expected one of {', '.join(_OPTIONS)}")
         if name in _DAEMON_OPTIONS and not url.has_daemon:
             raise UsageError(f"the option {name!r} applies only to a `{DAEMON}` URL")
-    return url._replace(**options)
+    return url._replace(**cast("_ParsedOptions", options))
 
 
 def _invalid(description: str) -> UsageError:

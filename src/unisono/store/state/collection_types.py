@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from itertools import accumulate
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from unisono._base.errors import UsageError
 from unisono.store.state.commands import ObjectState, clock_query, command, query
@@ -156,7 +156,7 @@ class CounterState(ObjectState):
     def restore(self, columns: Columns, policy: str) -> bytes:
         """Set the value if `policy` allows that, and return as `compare` does."""
         verdicts = self.compare(columns)
-        for value in select_rows(columns[0], verdicts, policy):
+        for value in select_rows(cast("list[int]", columns[0]), verdicts, policy):
             self._require_room(self._context.creation_bytes)
             self._value = value
         return verdicts

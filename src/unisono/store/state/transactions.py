@@ -15,7 +15,7 @@ is looked up.
 
 from collections.abc import Callable
 from functools import partial
-from typing import TypeAlias
+from typing import TypeAlias, cast
 
 from msgspec.structs import replace
 
@@ -23,6 +23,7 @@ from unisono._base.errors import Conflict, JobGone, UnisonoError, WireError
 from unisono.store.state.commands import CommandContext, ObjectState
 from unisono.store.state.dictionary import DictState
 from unisono.store.wire.calls import QueueCalls
+from unisono.store.wire.keys import StoredKey
 from unisono.store.wire.payloads import Run
 from unisono.store.wire.permissions import show_name
 from unisono.store.wire.transactions import Parts
@@ -58,6 +59,6 @@ def _rehearse(state: ObjectState, name: bytes, runs: list[Run]) -> None:
         except Exception as error:  # its text may depend on the version of Python
             raise WireError("malformed arguments") from error
         if type(state) is DictState and result is None:
-            raise Conflict(state.describe_conflict(arguments[0]))
+            raise Conflict(state.describe_conflict(cast("dict[StoredKey, int]", arguments[0])))
         if command == QueueCalls.discard.name and not result:
-            raise JobGone(name.decode(errors="backslashreplace"), arguments[0])
+            raise JobGone(name.decode(errors="backslashreplace"), cast("int", arguments[0]))

@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from enum import Enum, auto
 from typing import (
-    Any,
     ClassVar,
     Final,
     Generic,
@@ -108,7 +107,7 @@ DumpPage: TypeAlias = tuple[
 ]
 """Some rows for an export, the start of the next page or None, the number of all rows, and the
 arguments of `set_limits` that are in force. The first page starts at None."""
-Columns: TypeAlias = list[list[Any]]
+Columns: TypeAlias = list[list[object]]
 """The rows of an import. `compare` and `restore` return a verdict of `import_rows` for each."""
 
 
@@ -198,7 +197,7 @@ NewJob: TypeAlias = tuple[bytes, int, int, int, int]
 """The value, the delay in milliseconds, the attempts, the back-off and the priority."""
 KeyedJob: TypeAlias = tuple[StoredKey, bytes, int, int, int, int]
 """A key, and the fields of a `NewJob`."""
-JobRow: TypeAlias = tuple[int, bytes | None, int, str, *tuple[Any, ...]]
+JobRow: TypeAlias = tuple[int, bytes | None, int, str, *tuple[bool, ...]]
 """The first four fields of a `JobRecord`, or five from level 6. A large value is left out."""
 JobState: TypeAlias = Literal["ready", "delayed", "reserved", "dead", "blocked"]
 JOB_STATES: Final[tuple[JobState, ...]] = get_args(JobState)
@@ -315,8 +314,10 @@ PUT_VALUE = cast("CommandType[tuple[StoredKey, bytes], int | None]", DictCalls.p
 BEGIN_DELETION = cast("CommandType[tuple[str], Deleted]", DictCalls.delete_prefix)
 RELEASE_UNTOUCHED = cast("CommandType[tuple[int], None]", QueueCalls.release)
 
-Step: TypeAlias = tuple[str, bytes, str, list[Any]]
+Step: TypeAlias = tuple[str, bytes, str, list[object]]
 """The kind and the name of an object, and one of its commands with the arguments."""
+StepResult: TypeAlias = int | tuple[int, bool]
+"""A revision, whether a job was deleted, or a job's ID and, if it has a key, whether it is new."""
 
 
 class TransactionCalls:
@@ -324,7 +325,7 @@ class TransactionCalls:
 
     kind = "transactions"
     probe: QueryType[tuple[()], None] = QueryType(Need.ANYONE, level=6)
-    commit: CommandType[tuple[list[Step]], list[list[object]]] = CommandType(level=6)
+    commit: CommandType[tuple[list[Step]], list[list[StepResult]]] = CommandType(level=6)
 
 
 # -- The tables of the catalog ---------------------------------------------------------------------

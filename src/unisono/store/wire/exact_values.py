@@ -205,11 +205,26 @@ def _dumps_its_fields(model: Any) -> bool:
     )
 
 
-def _describe_rows(shapes: dict[str, _Shape], names: Sequence[str], **options: Any) -> _Packer:
+def _describe_rows(
+    shapes: dict[str, _Shape],
+    names: Sequence[str],
+    *,
+    tag: str | int | None = None,
+    tag_field: str | None = None,
+    array_like: bool = False,
+) -> _Packer:
     """Pack records into Structs, which are encoded like dicts and built much faster."""
     renamed = {f"field{index}": name for index, name in enumerate(names)}
-    row = defstruct("Row", [*renamed], rename=renamed, gc=False, **options)
-    size = sum(map(len, names)) + len(names) + len(str(options.get("tag") or ""))
+    row = defstruct(
+        "Row",
+        [*renamed],
+        rename=renamed,
+        gc=False,
+        tag=tag,
+        tag_field=tag_field,
+        array_like=array_like,
+    )
+    size = sum(map(len, names)) + len(names) + len(str(tag or ""))
     return partial(_pack_records, [(attrgetter(x), shapes[x]) for x in shapes], row, size)
 
 

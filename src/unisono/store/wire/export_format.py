@@ -7,7 +7,7 @@ from a backup. `read_batches` turns lines into the rows for an object's `restore
 import json
 from collections.abc import Callable, Iterable, Iterator
 from math import ceil
-from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias
+from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias, TypedDict, cast
 
 from msgspec import Meta, Struct, ValidationError, convert, to_builtins
 
@@ -72,8 +72,8 @@ def _describe_key(key: StoredKey, value: bytes, ttl: float | None, lease: int) -
     return record
 
 
-def _describe_job(*fields: Any) -> dict[str, object]:
-    job = JobRecord(*fields)
+def _describe_job(*fields: object) -> dict[str, object]:
+    job = JobRecord._make(fields)
     record = {"id": job.id, "state": job.state, "value": add_tags(decode_value(job.value))}
     record |= {"attempts": job.attempts, "backoff": job.backoff_ms / 1000}
     if job.key is not None:
@@ -208,30 +208,38 @@ class _QueueSettings(_Line, tag="Queue"):
 
 _Data: TypeAlias = _Key | _Element | _Total | _JobLine
 _Settings: TypeAlias = _DictSettings | _QueueSettings
+Kind: TypeAlias = Literal["Dict", "Set", "Counter", "Queue"]
+ImportRow: TypeAlias = KeyImport | JobImport | tuple[StoredKey | int]
+
+
+class ObjectLimits(TypedDict, total=False):
+    """The arguments of `set_limits`. Those that only one kind has are not declared."""
+
+    bytes_max: int | None
 
 
 class ImportBatch(NamedTuple):
     """Consecutive rows of one object that have different keys, or else its limits."""
 
     name: str
-    kind: Literal["Dict", "Set", "Counter", "Queue"]
-    rows: list[Any]
+    kind: Kind
+    rows: list[ImportRow]
     lines: list[int]
     """The number of each row's line."""
-    limits: dict[str, Any] | None = None
+    limits: ObjectLimits | None = None
 
 
 def read_batches(lines: Iterable[str]) -> Iterator[ImportBatch]:
     """Yield the contents of an export. Raises UsageError, which names the line."""
     batch, size, keys = ImportBatch("", "Dict", [], []), 0, set[object]()
     for number, name, kind, row in _read_rows(lines):
-        if type(row) is dict:
+        if not isinstance(row, tuple):
             yield from [batch] * bool(batch.rows)
             yield ImportBatch(name, kind, [], [number], row)
             batch = ImportBatch("", kind, [], [])
             continue
         key = name if kind == "Counter" else row[0]
-        row_bytes = sum([len(each) for each in row[:2] if type(each) in (str, bytes)])
+        row_bytes = sum([len(each) for each in row[:2] if isinstance(each, (str, bytes))])
         is_full = size + row_bytes > limits.BATCH_BYTES * 2
         is_full |= len(batch.rows) == import_rows.ROWS_PER_BATCH_MAX or key in keys
         if is_full or name != batch.name:
@@ -245,7 +253,7 @@ def read_batches(lines: Iterable[str]) -> Iterator[ImportBatch]:
     yield from [batch] * bool(batch.rows)
 
 
-def _read_rows(lines: Iterable[str]) -> Iterator[tuple[int, str, Any, Any]]:
+def _read_rows(lines: Iterable[str]) -> Iterator[tuple[int, str, Kind, ImportRow | ObjectLimits]]:
     """Yield the number, the object, its type, and the row or the limits of each line with data."""
     kinds: dict[str, object] = {}
     begun = ended = number = 0
@@ -260,7 +268,7 @@ def _read_rows(lines: Iterable[str]) -> Iterator[tuple[int, str, Any, Any]]:
                 advice = "use the release that wrote the file"
                 raise UsageError(f"expected {json.dumps(_HEADER)}: {advice}")
             record = convert(fields, _Settings if "limits" in fields else _Data, strict=False)
-            name, kind = record.object, fields["type"]
+            name, kind = record.object, cast("Kind", fields["type"])
             if kinds.setdefault(name, kind) != kind:
                 raise UsageError(f"an earlier line has {name!r} as a {kinds[name]}, not a {kind}")
             row = to_builtins(record.limits) if "limits" in fields else record.to_row()

@@ -70,7 +70,7 @@ class JobImport(NamedTuple):
 Valued = TypeVar("Valued", KeyImport, JobImport)
 
 
-def split_value(row: Valued) -> tuple[bytes, Valued]:
+def split_value(row: KeyImport | JobImport) -> tuple[bytes, KeyImport | JobImport]:
     """Return the head of a value, which is empty unless it has to be staged, and the new row."""
     if len(value := row.value) < limits.OPERATION_BYTES_MAX - 4 * HEAD_BYTES:
         return b"", row
@@ -91,7 +91,7 @@ def join_value(head: bytes, row: Valued) -> Valued:
     return row._replace(value=value, digest=b"")
 
 
-def read_rows(columns: list[list[Any]], kind: type[T]) -> list[T]:
+def read_rows(columns: list[list[object]], kind: type[T]) -> list[T]:
     """Return the rows in a client's columns. Raises the same UsageError in every member."""
     try:
         if max(map(len, columns)) <= ROWS_PER_BATCH_MAX:

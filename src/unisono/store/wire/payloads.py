@@ -63,12 +63,14 @@ _FIELD_BYTES_MAX: Final = 64
 
 # -- Commands --------------------------------------------------------------------------------------
 
-Run: TypeAlias = tuple[str, int, list[Any]]
+Run: TypeAlias = tuple[str, int, list[object]]
 """A command, its number of arguments per call (its *width*), and the arguments of all the calls.
 
 If the width is 0, the list holds one None per call.
 """
-_decode_runs: Final = msgpack.Decoder(list[Run], ext_hook=decode_extension).decode
+_decode_runs: Final = msgpack.Decoder(
+    list[tuple[str, int, list[Any]]], ext_hook=decode_extension
+).decode
 
 
 def capture(arguments: tuple[Any, ...]) -> tuple[tuple[object, ...], int]:
@@ -176,7 +178,7 @@ def _are_modest_rows(rows: list[Any]) -> bool:
     return sum(map(length_hint, fields)) + len(fields) <= RESULT_BYTES_MAX // _FIELD_BYTES_MAX
 
 
-def decode_results(data: bytes) -> list[Any]:
+def decode_results(data: bytes) -> list[object]:
     """Return a result or `Failure` for each command of a write. Raises WireError."""
     try:
         results, failed = _decode_results(data)

@@ -566,7 +566,7 @@ def _array_header(count: int) -> bytes:
     return b"\xdd" + count.to_bytes(4)
 
 
-def _decode_keys(encoded: list[Any]) -> list[Any]:
+def _decode_keys(encoded: list[Raw]) -> list[Any]:
     header = _array_header(len(encoded))
     if atoms := _split_atoms(header + b"".join(encoded)):
         return atoms
@@ -592,7 +592,7 @@ def _check_keys(found: list[Any]) -> None:
         slots *= 2
 
 
-def _fill_table(slots: int, hashes: list[int], keys: list[Any], encoded: Sequence[Any]) -> None:
+def _fill_table(slots: int, hashes: list[int], keys: list[Any], encoded: Sequence[Raw]) -> None:
     """Insert the keys with the probe sequence of CPython's dict, within a budget."""
     table, mask = [-1] * slots, slots - 1
     probes_left = PROBES_PER_KEY_MAX * len(hashes)

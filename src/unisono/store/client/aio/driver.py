@@ -11,6 +11,7 @@ The streams to an embedded or simulated member exist on only one loop, which doe
 from __future__ import annotations
 
 import asyncio
+import socket
 import sys
 import threading
 import weakref
@@ -19,12 +20,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from math import inf
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from unisono._base.errors import UsageError
 from unisono._base.holds import RENEWALS_PER_LEASE
 from unisono._os import forks, leaks, native
-from unisono._os.socket_driver import Socket, WatchedSocket
+from unisono._os.socket_driver import RawSocket, Socket, WatchedSocket
 from unisono.store.client.aio.primitives import Call, CommandFuture, Deferred
 from unisono.store.client.fences import context_without_deadline
 from unisono.store.client.remote.channel import Channel
@@ -37,7 +38,10 @@ from unisono.store.client.remote.driver import (
     T,
     Ts,
 )
-from unisono.store.client.remote.requests import ClientQuery, Command, Condition, Convert
+from unisono.store.client.remote.requests import ClientQuery, Command, Condition, Convert, R
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeIs
 
 STANDBY_POLL_SECONDS: Final = 0.05
 LATENESS_SECONDS_MAX: Final = 0.5
@@ -95,12 +99,11 @@ class _LoopPoller:
             stream.watch_readable(None)
             stream.watch_writable(None)
             del self.watched[transport]
-        raw: Any = wait.stream
-        if raw is None:
+        if (raw := wait.stream) is None:
             return
         on_ready = partial(_on_ready, weakref.ref(self), weakref.ref(transport))
         if stream is None or previous.stream is not raw:
-            stream = raw if hasattr(raw, "watch_readable") else WatchedSocket(raw)
+            stream = raw if _is_watchable(raw) else WatchedSocket(raw)
             self.context.copy().run(stream.watch_readable, on_ready)
         if wait.is_writing or previous.is_writing:
             self.context.copy().run(stream.watch_writable, on_ready if wait.is_writing else None)
@@ -127,6 +130,10 @@ class _LoopPoller:
     def _on_timer(self) -> None:
         self.due, self._driver._is_unattended = inf, False
         self._driver.step(self._driver._poll)
+
+
+def _is_watchable(stream: RawSocket | Socket) -> TypeIs[Socket]:
+    return hasattr(stream, "watch_readable")
 
 
 def _on_ready(poller: weakref.ref[_LoopPoller], transport: weakref.ref[PolledTransport]) -> None:
@@ -256,8 +263,12 @@ class Driver(BaseDriver):
     # -- calls -------------------------------------------------------------------------------------
 
     def _call(
-        self, request: Command | ClientQuery | Condition, convert: Convert, *, is_new: bool = True
-    ) -> Call[Any]:
+        self,
+        request: Command | ClientQuery | Condition,
+        convert: Convert[R, T],
+        *,
+        is_new: bool = True,
+    ) -> Call[R | T]:
         """Return a future for a request on the caller's loop, and submit it if it `is_new`."""
         if getattr(loop := self._last_loop, "_thread_id", None) != native.thread_id():
             loop = _get_running_loop()  # a system call before Python 3.12
@@ -269,6 +280,7 @@ class Driver(BaseDriver):
             except UsageError:
                 request.is_done = True
                 raise
+        future: CommandFuture[R, T]
         future, poller = CommandFuture(loop=loop), self._pollers.get(loop)
         future.call, future.convert, future.poller = request, convert, poller
         if type(request) is ClientQuery and request.waits:
@@ -288,8 +300,8 @@ class Driver(BaseDriver):
         return future
 
     def _call_without_loop(
-        self, request: Command | ClientQuery | Condition, convert: Convert
-    ) -> Call[Any]:
+        self, request: Command | ClientQuery | Condition, convert: Convert[R, T]
+    ) -> Call[R | T]:
         """Serve a plain thread, or a caller like `asyncio.run(items.get(key))`."""
         with self._mutex:
             running = [each for each in self._pollers.values() if each.loop.is_running()]
@@ -299,7 +311,7 @@ class Driver(BaseDriver):
             elif any(each and each.is_running() for each in self._parents_loops):
                 raise UsageError(_FORKED)
 
-        async def wait() -> Any:
+        async def wait() -> R | T:
             if request.notify is not None:
                 raise RuntimeError("cannot await the same call twice")
             if _get_running_loop() is None:  # `_call` would submit the request once more
@@ -394,23 +406,26 @@ class Driver(BaseDriver):
     # -- connections -------------------------------------------------------------------------------
 
     def _connect(self, channel: Channel) -> PolledTransport:
-        opened: list[Any] = []
         if self._local_dial is None:
             assert isinstance(self._dial, Dialer)
-            steps = self._dial.connect(*channel.target, opened, renews=channel.renews)
-            transport = PolledTransport(channel, steps, opened)
+            sockets: list[socket.socket] = []
+            steps = self._dial.connect(*channel.target, sockets, renews=channel.renews)
+            transport = PolledTransport(channel, steps, sockets)
         else:
+            opened: list[Socket] = []
             transport = PolledTransport(channel, _wait_for_stream(opened), opened)
             transport.wait, (poller,) = Wait(None), self._pollers.values()
-            work = self._open_locally(self._local_dial, transport)
+            work = self._open_locally(self._local_dial, transport, opened)
             self._dials[transport] = poller.loop.create_task(work, context=poller.context.copy())
             self._dials[transport].add_done_callback(lambda _: self._dials.pop(transport, None))
         self._transports[transport] = Wait(None)
         return transport
 
-    async def _open_locally(self, dial: Dial, transport: PolledTransport) -> None:
+    async def _open_locally(
+        self, dial: Dial, transport: PolledTransport, opened: list[Socket]
+    ) -> None:
         try:
-            transport.opened.append(await dial(transport.channel.target.address))
+            opened.append(await dial(transport.channel.target.address))
         except Exception as error:  # noqa: BLE001  # the channel retries it, or passes it on
             self.step(self._fail, transport, error)
         else:

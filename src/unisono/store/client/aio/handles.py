@@ -1,7 +1,7 @@
 """Creates the handles on objects, for a connection or for one acquisition of a lock."""
 
 from functools import partial
-from typing import Any, Final, TypeVar, get_args, get_origin
+from typing import Final, TypeVar, Unpack, get_args, get_origin
 
 from msgspec.structs import replace
 
@@ -10,9 +10,11 @@ from unisono._base.text import show_value
 from unisono.store.client.aio.collection_types import Counter, Set
 from unisono.store.client.aio.dictionary import Dict
 from unisono.store.client.aio.job_queue import Queue
-from unisono.store.client.aio.session import Session
+from unisono.store.client.aio.primitives import Call
+from unisono.store.client.aio.session import Session, WaitOptions
 from unisono.store.client.fences import Fence
-from unisono.store.client.remote.requests import WriteDestination
+from unisono.store.client.remote.requests import Convert, WriteDestination
+from unisono.store.wire.calls import A, CommandType, R
 
 T = TypeVar("T")
 
@@ -28,15 +30,22 @@ class FencedSession:
         self._session, self._fences = session, (fence,)
         self.read = partial(session.read, is_under_lock=True)
 
-    def __getattr__(self, name: str) -> Any:
+    def __getattr__(self, name: str) -> object:
         return getattr(self._session, name)
 
     def write(
-        self, to: WriteDestination, *arguments: Any, is_fenced: bool = True, **options: Any
-    ) -> Any:
+        self,
+        to: WriteDestination,
+        call: CommandType[A, R],
+        arguments: A,
+        convert: Convert[R, T] = None,
+        *,
+        is_fenced: bool = True,
+        **options: Unpack[WaitOptions],
+    ) -> Call[R | T]:
         """Execute a command like `Session.write`."""
         to = replace(to, fences=self._fences) if is_fenced else to
-        return self._session.write(to, *arguments, is_fenced=is_fenced, **options)
+        return self._session.write(to, call, arguments, convert, is_fenced=is_fenced, **options)
 
 
 def create_handle(session: Session | FencedSession, name: str, kind: type[T]) -> T:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from datetime import timedelta
+from functools import partial
 from math import inf
 from typing import Any, Final, Generic, TypeVarTuple, overload
 
@@ -30,20 +31,20 @@ from unisono.store.limits import (
     QUEUES_PER_WAIT_MAX,
 )
 from unisono.store.wire.calls import (
-    CommandType,
     JobName,
     JobPage,
     JobRecord,
     JobState,
+    NewJob,
     QueryType,
     QueueCalls,
 )
-from unisono.store.wire.keys import Key, encode_key, validate_key, validate_number
+from unisono.store.wire.keys import Key, StoredKey, encode_key, validate_key, validate_number
 from unisono.store.wire.values import Codec, V
 
 Ts = TypeVarTuple("Ts")
 
-_KEYED_PUTS: Final = {
+KEYED_PUTS: Final = {
     (False, False): QueueCalls.put_with_key,
     (False, True): QueueCalls.follow_up_with_key,
     (True, False): QueueCalls.replace,
@@ -152,15 +153,15 @@ class Queue(Generic[V]):
                 the cluster's format level is too low: `key` needs 5, and `replace` needs 6.
         """
         try:
-            command, arguments = self._encode_put(
-                value, key, delay, priority, attempts, backoff, follow_up, replace
-            )
+            stored, job = self._encode_put(value, key, delay, priority, attempts, backoff, replace)
         except ClusterError as error:
-            return self._session.refuse(self._to, error)
+            return self._session.refuse(self._to, QueueCalls.put, error)
         self._consumer.has_backlog |= not delay
-        if key is None:
-            return self._session.write(self._to, command, arguments)
-        return self._session.write(self._to, command, arguments, Enqueued._make)
+        if stored is None:
+            command = QueueCalls.follow_up if follow_up else QueueCalls.put
+            return self._session.write(self._to, command, job)
+        keyed = KEYED_PUTS[bool(replace), bool(follow_up)]
+        return self._session.write(self._to, keyed, (stored, *job), Enqueued._make)
 
     def _encode_put(
         self,
@@ -170,10 +171,9 @@ class Queue(Generic[V]):
         priority: int,
         attempts: int,
         backoff: float | timedelta,
-        follow_up: bool,
         replace: bool,
-    ) -> tuple[CommandType[Any, Any], tuple[object, ...]]:
-        """Return the command for a `put`, and its arguments. Raises UsageError or ClusterError."""
+    ) -> tuple[StoredKey | None, NewJob]:
+        """Return the key and the job of a `put`. Raises UsageError or ClusterError."""
         validate_number("attempts", attempts, 1, JOB_ATTEMPTS_MAX)
         validate_number("priority", priority, 0, JOB_PRIORITY_MAX)
         arguments = (
@@ -185,10 +185,10 @@ class Queue(Generic[V]):
         )
         if key is not None:
             validate_key(stored := encode_key(key))
-            return _KEYED_PUTS[bool(replace), bool(follow_up)], (stored, *arguments)
+            return stored, arguments
         if replace:
             raise UsageError("replace=True needs a key, which names the job to replace")
-        return QueueCalls.follow_up if follow_up else QueueCalls.put, arguments
+        return None, arguments
 
     def reserve(
         self,
@@ -393,8 +393,8 @@ class Queue(Generic[V]):
                 f"error must be an exception, such as Retry(...), got {show_value(error)}"
             )
         reservation = _find_reservation(job)
-        failure = reservation.plan_failure(error, is_interrupted=False)
-        return reservation.hand_back(*failure, wait=wait)
+        hand_back = partial(reservation.hand_back, wait=wait)
+        return reservation.report_failure(error, hand_back, is_interrupted=False)
 
     async def purge(self, *, failed: bool = False) -> int:
         """Delete the jobs that are `waiting`, and return their number.

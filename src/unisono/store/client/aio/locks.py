@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 import sys
 import threading
+from asyncio import Task
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import timedelta
@@ -53,7 +54,14 @@ from unisono.store.client.aio.primitives import (
     track_leftovers,
 )
 from unisono.store.client.aio.session import Completion, Session, WaitOptions
-from unisono.store.client.fences import Fence, FencedBlock, seconds_left, watch_exit, watched_exit
+from unisono.store.client.fences import (
+    Fence,
+    FencedBlock,
+    LastExit,
+    seconds_left,
+    watch_exit,
+    watched_exit,
+)
 from unisono.store.client.remote.requests import Outcome
 from unisono.store.client.stopping import STOPPED, StopFlag, Stopped, check_stop
 from unisono.store.wire.calls import LockCalls
@@ -101,6 +109,8 @@ class Lock:
         ...     print(held.token > 0)
         True
     """
+
+    _last_exit: LastExit
 
     def __init__(
         self,
@@ -301,6 +311,7 @@ class Acquisition:
         True
     """
 
+    _last_exit: LastExit
     _claim: Claim
     """It exists once the connection has a lease."""
 
@@ -480,7 +491,7 @@ class Acquisition:
 
     # -- only with an event loop -------------------------------------------------------------------
 
-    def _on_owner_done(self, task: Any) -> None:
+    def _on_owner_done(self, task: Task[object]) -> None:
         """Forget the task, whose traceback would keep an abandoned generator's block open."""
         if self._block:
             self._block.orphan(may_continue=not task.cancelled())

@@ -11,7 +11,18 @@ from asyncio import sleep
 from collections.abc import Callable, Coroutine, Generator
 from contextvars import Context
 from functools import partial
-from typing import Any, Final, NoReturn, Protocol, Self, TypeAlias, TypeVar, TypeVarTuple
+from typing import (
+    Any,
+    Final,
+    Generic,
+    Never,
+    NoReturn,
+    Protocol,
+    Self,
+    TypeAlias,
+    TypeVar,
+    TypeVarTuple,
+)
 
 from unisono._os import native
 from unisono._os.loss_guard import LossGuard, call_on
@@ -62,7 +73,7 @@ def current_owner() -> object:
     return asyncio._get_running_loop() and asyncio.current_task()
 
 
-def spawn(work: Callable[[], Coroutine[Any, Any, object]], name: str) -> None:
+def spawn(work: Callable[[], Coroutine[object, Never, object]], name: str) -> None:
     """Run `work` in the background, outside of any `timeout` block, until it returns."""
     if asyncio._get_running_loop() is None:
         native.start_thread(lambda: asyncio.run(work()), name)
@@ -92,13 +103,14 @@ def _list_contexts(task: asyncio.Task[object]) -> list[Context]:
 
 
 R = TypeVar("R")
+T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
 Call: TypeAlias = Coroutine[Any, Any, R]
-"""The return type of a method that submits a command."""
+"""The return type of a method that submits a command. An `async def` has the same one."""
 
 
-class Deferred(Coroutine[Any, Any, R]):
+class Deferred(Coroutine[object, object, R]):
     """A coroutine that is created only when it is awaited, and so can be dropped silently."""
 
     __slots__ = ("_arguments", "_function", "_running")
@@ -137,13 +149,13 @@ class _ReceivingLoop(Protocol):
     is_receiving: bool
 
 
-class _PlainFuture(asyncio.Future[Any]):
-    """The outcome of a call."""
+class _PlainFuture(asyncio.Future[R | T], Generic[R, T]):
+    """The outcome of a call. Its parameters are the result before and after `convert`."""
 
     __slots__ = ("call", "convert", "poller")
     call: Outcome | None
     """The call, until it has an outcome."""
-    convert: Convert
+    convert: Convert[R, T]
     poller: _ReceivingLoop | None
     """The driver's watch on the loop, if any. Asking asyncio for the loop takes a system call."""
 
@@ -161,7 +173,7 @@ class _PlainFuture(asyncio.Future[Any]):
         else:
             call_on(self.get_loop(), partial(self._settle, call, result))
 
-    def _settle(self, call: Outcome, result: object) -> None:
+    def _settle(self, call: Outcome, result: R | T) -> None:
         if self.done():
             return
         if call.error is None:
@@ -178,7 +190,7 @@ class _PlainFuture(asyncio.Future[Any]):
         return super().cancel(msg)
 
 
-class _RunningFuture(_PlainFuture):
+class _RunningFuture(_PlainFuture[R, T]):
     """A future that also implements the coroutine protocol, so that a task can run it."""
 
     __slots__ = ()
@@ -200,7 +212,7 @@ class _RunningFuture(_PlainFuture):
         self.cancel()
 
 
-class CommandFuture(_RunningFuture):
+class CommandFuture(_RunningFuture[R, T]):
     """A future or a coroutine, whichever it is first taken for.
 
     `create_task` accepts only coroutines, and `gather` would be much slower with them. But

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Final, Protocol, TypeAlias, cast
 
 from unisono._base.errors import CommitUnknown, Unavailable, UnisonoError, UsageError
 from unisono.store.client.aio.dictionary import Dict
@@ -26,6 +26,8 @@ from unisono.store.client.import_progress import (
     summarize,
 )
 from unisono.store.wire.calls import (
+    Columns,
+    CommandType,
     CounterCalls,
     DictCalls,
     DumpPage,
@@ -34,21 +36,44 @@ from unisono.store.wire.calls import (
     SetCalls,
 )
 from unisono.store.wire.export_files import ExportFile, File, ImportFile
-from unisono.store.wire.export_format import ImportBatch
-from unisono.store.wire.import_rows import DIFFERENT, NEW, POLICIES, SAME, select_rows, split_value
+from unisono.store.wire.export_format import ImportBatch, ObjectLimits
+from unisono.store.wire.import_rows import (
+    DIFFERENT,
+    NEW,
+    POLICIES,
+    SAME,
+    JobImport,
+    KeyImport,
+    select_rows,
+    split_value,
+)
+from unisono.store.wire.keys import StoredKey
 
 if TYPE_CHECKING:
     from unisono.store.client.aio.session import Session
 
 Progress: TypeAlias = Callable[[int, int], None]
 REQUESTS_IN_FLIGHT_MAX: Final = 16
-_CALLS: Final[dict[str, Any]] = {x.kind: x for x in (DictCalls, SetCalls, CounterCalls, QueueCalls)}
+
+
+class _Calls(Protocol):
+    """The calls of a kind that only a member or a file names. Not every kind has `stage`."""
+
+    dump: QueryType[tuple[StoredKey | int | None], DumpPage]
+    compare: QueryType[tuple[Columns], bytes]
+    stage: CommandType[tuple[bytes], None]
+    restore: CommandType[tuple[Columns, str, *tuple[bytes, ...]], bytes]
+
+
+_CALLS: Final = {
+    each.kind: cast("_Calls", each) for each in (DictCalls, SetCalls, CounterCalls, QueueCalls)
+}
 
 
 # -- only with an event loop -----------------------------------------------------------------------
 
 
-def _cancel(*calls: Call[Any]) -> None:
+def _cancel(*calls: Call[object]) -> None:
     for call in calls:
         call.close()
 
@@ -65,9 +90,8 @@ async def export_objects(
 ) -> int:
     """Write objects whose sizes add up to about `total`, and return the number of records."""
 
-    def dump(name: str, kind: str, start: object = None) -> Call[DumpPage]:
-        call: QueryType[tuple[object], DumpPage] = _CALLS[kind].dump
-        return session.read(call, name, (start,))
+    def dump(name: str, kind: str, start: StoredKey | int | None = None) -> Call[DumpPage]:
+        return session.read(_CALLS[kind].dump, name, (start,))
 
     target, pages, done = await run_blocking(ExportFile, file), deque[Call[DumpPage]](), 0
     try:
@@ -164,10 +188,10 @@ class _Import:
         if not batch.rows:
             return
         calls, rows, head = _CALLS[batch.kind], batch.rows, b""
-        if len(rows) == 1 and hasattr(calls, "stage"):  # a large value has a batch to itself
+        if len(rows) == 1 and isinstance(rows[0], KeyImport | JobImport):  # a large value is alone
             head, row = split_value(rows[0])
             rows = [row]
-        columns = [*map(list, zip(*rows, strict=True))]
+        columns: Columns = [*map(list, zip(*rows, strict=True))]
         if self._is_writing:
             if head:
                 await session.command(calls.stage, name, (head,), alone=True)
@@ -195,7 +219,7 @@ class _Import:
         *_, current = await self._session.read(_CALLS[batch.kind].dump, batch.name, (None,))
         verdict = SAME if current == batch.limits else DIFFERENT if current else NEW
         self._count(batch, self._tally, verdicts := bytes([verdict]))
-        for limits in select_rows([batch.limits or {}], verdicts, self._policy):
+        for limits in select_rows([batch.limits or ObjectLimits()], verdicts, self._policy):
             if self._is_writing:
                 handle = Dict if batch.kind == DictCalls.kind else Queue
                 await handle(self._session, batch.name).set_limits(**limits)

@@ -21,6 +21,7 @@ from unisono._base.version import VERSION
 from unisono._os.entropy import random_bytes
 from unisono._os.lease_host import lease_host
 from unisono.replication.levels import LEVELS
+from unisono.store.client.remote.dial import Wait
 from unisono.store.wire import messages
 from unisono.store.wire.addresses import is_tcp
 from unisono.store.wire.messages import Refusal, Status, encode_frame, take_from_member
@@ -130,6 +131,9 @@ class Target(NamedTuple):
 
 class Transport(Protocol):
     """One connection of a driver. Its methods never call the channel."""
+
+    wait: Wait
+    """What its driver polls for."""
 
     def close(self) -> None:
         """Stop connecting, or disconnect. The channel gets no further calls."""

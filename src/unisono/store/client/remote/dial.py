@@ -54,7 +54,7 @@ _UCRED: Final = Struct("=iII")
 class Wait(NamedTuple):
     """What a dial is waiting for: a socket, or else some time. It may be resumed early."""
 
-    stream: socket.socket | None
+    stream: RawSocket | Socket | None
     is_writing: bool = False
     seconds: float = inf
 

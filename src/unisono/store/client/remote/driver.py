@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import count
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, TypeVarTuple
+from typing import TYPE_CHECKING, Final, NoReturn, TypeVar, TypeVarTuple
 
 from unisono._base.errors import UnisonoError, UsageError
 from unisono._base.limits import KIB
@@ -149,7 +149,10 @@ class PolledTransport:
     """
 
     def __init__(
-        self, channel: Channel, steps: Steps[RawSocket | Socket], opened: list[Any]
+        self,
+        channel: Channel,
+        steps: Steps[RawSocket | Socket],
+        opened: Sequence[RawSocket | Socket],
     ) -> None:
         """Prepare to run the `steps` of a dial, which add their sockets to `opened`."""
         self.channel = channel

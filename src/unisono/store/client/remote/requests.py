@@ -1,7 +1,7 @@
 """The calls that a client has yet to answer."""
 
 from collections.abc import Callable
-from typing import Any, Final, TypeAlias, final
+from typing import Any, Final, TypeAlias, TypeVar, final
 
 from msgspec import Struct
 
@@ -11,7 +11,9 @@ from unisono.store.client.fences import Fence
 from unisono.store.limits import COMMANDS_PER_BATCH_MAX
 from unisono.store.wire import messages
 
-Convert: TypeAlias = Callable[[Any], Any] | None
+R = TypeVar("R")
+T = TypeVar("T")
+Convert: TypeAlias = Callable[[R], T] | None
 CLOSED: Final = "the connection to the cluster has been closed"
 
 
@@ -21,6 +23,7 @@ class Outcome(Struct, eq=False, kw_only=True):
     is_done: bool = False
     """Whether there is an outcome, or the caller has given up."""
     result: Any = None
+    """As decoded. It has the type that the call declares, and a `cast` would slow every call."""
     error: Exception | None = None
     is_silent: bool = False
     """Whether asyncio should not report the error if the call is never awaited."""

@@ -51,7 +51,7 @@ class Set(Generic[K]):
         try:
             stored = self._encode_new(member)
         except ClusterError as error:
-            return self._session.refuse(self._destination, error)
+            return self._session.refuse(self._destination, SetCalls.add, error)
         return self._session.write(self._destination, SetCalls.add, (stored,))
 
     def discard(self, member: K) -> bool:

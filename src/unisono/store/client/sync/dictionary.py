@@ -21,7 +21,7 @@ from datetime import timedelta
 from itertools import starmap
 from math import ceil, inf
 from types import EllipsisType
-from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Final, Generic, Self, TypeVar, Unpack, overload
 
 from msgspec.structs import replace
 
@@ -141,7 +141,7 @@ class Dict(Generic[K, V]):
     def get(self, key: K) -> V | None: ...
     @overload
     def get(self, key: K, default: T) -> V | T: ...
-    def get(self, key: K, default: Any = None) -> Any:
+    def get(self, key: K, default: T | None = None) -> V | T | None:
         """Return the value of `key`, or `default` if it is missing."""
         convert = self._decode_or(stored := self._keys.encode_key(key), default)
         return self._session.read(DictCalls.get, self._destination.name, (stored,), convert)
@@ -299,7 +299,7 @@ class Dict(Generic[K, V]):
         try:
             pair = self._keys.encode_new_key(key), self._values.encode(value)
         except ClusterError as error:
-            return self._session.refuse(self._destination, error)
+            return self._session.refuse(self._destination, DictCalls.put, error)
         if ttl is None and lease is None and if_revision is None and not ephemeral:
             return self._session.write(self._destination, PUT_VALUE, pair)
         ttl_ms, number = self._encode_expiry(ttl, lease, ephemeral=ephemeral)
@@ -316,7 +316,7 @@ class Dict(Generic[K, V]):
         try:
             puts = self._encode_puts(items.items())
         except ClusterError as error:
-            call = self._session.refuse(self._destination, error)
+            call = self._session.refuse(self._destination, DictCalls.update, error)
         else:
             call = self._session.write(self._destination, DictCalls.update, (puts,))
         return call
@@ -351,7 +351,7 @@ class Dict(Generic[K, V]):
         try:
             changes = self._encode_changes(require, put, delete, expire)
         except ClusterError as error:
-            return self._session.refuse(self._destination, error)
+            return self._session.refuse(self._destination, DictCalls.transaction, error)
         to = self._choose_destination(keeps_lease=has_ephemeral_keys(changes))
         return self._session.write(to, DictCalls.transaction, changes)
 
@@ -445,7 +445,7 @@ class Dict(Generic[K, V]):
     def pop(self, key: K) -> V | None: ...
     @overload
     def pop(self, key: K, default: T) -> V | T: ...
-    def pop(self, key: K, default: Any = None) -> Any:
+    def pop(self, key: K, default: T | None = None) -> V | T | None:
         """Remove `key` and return its value, or `default` if it is missing.
 
         If several clients pop the same key concurrently, only one gets the value.
@@ -455,12 +455,12 @@ class Dict(Generic[K, V]):
         """
         return (self._pop_checked if self._values.is_typed else self._pop)(key, default)
 
-    def _pop_checked(self, key: K, default: Any) -> Any:
+    def _pop_checked(self, key: K, default: T) -> V | T:
         # Deleting by revision instead would starve on a key that others keep incrementing.
         self.get(key)
         return self._pop(key, default)
 
-    def _pop(self, key: K, default: Any) -> Any:
+    def _pop(self, key: K, default: T) -> V | T:
         convert = self._decode_or(stored := self._keys.encode_key(key), default)
         to = replace(self._destination, batch_max=VALUES_PER_BATCH_MAX, window=VALUES_IN_FLIGHT_MAX)
         return self._session.write(to, DictCalls.pop, (stored,), convert)
@@ -594,17 +594,23 @@ class Dict(Generic[K, V]):
                 raise describe_excess()
         return puts
 
-    def _encode_expiry(self, ttl: object, lease: Any, *, ephemeral: bool) -> list[int | None]:
+    def _encode_expiry(
+        self, ttl: object, lease: AnyLease | int | None, *, ephemeral: bool
+    ) -> list[int | None]:
         if (ttl is not None) + (lease is not None) + bool(ephemeral) > 1:
             raise UsageError("a key can have only one of ttl, lease and ephemeral")
-        is_own = getattr(lease, "is_session", False) and lease._session is self._session
+        is_own = (
+            getattr(lease, "is_session", False)
+            and getattr(lease, "_session", None) is self._session
+        )
         if ephemeral or is_own:
             return [None, SESSION_LEASE]
         if lease is not None:
             validate_number("the ID of the lease", lease := getattr(lease, "id", lease), 1)
+            assert isinstance(lease, int)
         return [None if ttl is None else _encode_ttl(ttl), lease]
 
-    def _decode_or(self, key: StoredKey, default: Any) -> Callable[[bytes | None], Any]:
+    def _decode_or(self, key: StoredKey, default: T) -> Callable[[bytes | None], V | T]:
         return lambda data: default if data is None else self._decoder.value(key, data)
 
     def _make_item(self, row: KeyRow) -> tuple[K, V]:
@@ -690,9 +696,9 @@ class Scan(Generic[T]):
         self._session = session
         self._target = query, name
         self._prefix = prefix
-        self._convert: Callable[[Any], T] = convert
+        self._convert = convert
         self._start: str | bytes | None = ""
-        self._ready: deque[Any] = deque()
+        self._ready: deque[R] = deque()
 
     def __iter__(self) -> Self:
         return self

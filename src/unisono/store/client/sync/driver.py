@@ -20,7 +20,7 @@ from contextlib import suppress
 from functools import partial
 from math import inf
 from operator import call
-from typing import Any, Final, NoReturn
+from typing import Final, Literal, NoReturn, Protocol, TypeAlias, overload
 
 from unisono._base.errors import UsageError
 from unisono._base.limits import KIB
@@ -36,6 +36,7 @@ from unisono.store.client.remote.requests import (
     Convert,
     Outcome,
     PendingCall,
+    R,
 )
 
 WAIT_SECONDS_MAX: Final = 1.0
@@ -47,9 +48,10 @@ EXIT_SECONDS_MAX: Final = 3.0
 _READ: Final = getattr(select, "POLLIN", 1)
 _READ_WRITE: Final = _READ | getattr(select, "POLLOUT", 4)
 _NATIVE_POLL: Final = hasattr(select, "poll") and native.original("select", "poll")
+_Select: TypeAlias = Callable[[list[int], list[int], list[int], float], object]
 
 
-def _list_waits(*channels: Any) -> list[Wait]:
+def _list_waits(*channels: Channel) -> list[Wait]:
     return [each.transport.wait for each in channels if each.transport is not None]
 
 
@@ -78,17 +80,26 @@ class _Alarm:
         self.is_rung = False
 
 
+class _Find(Protocol):
+    """Returns a function of the `select` module."""
+
+    @overload
+    def __call__(self, name: Literal["poll"], /) -> Callable[[], select.poll]: ...
+    @overload
+    def __call__(self, name: Literal["select"], /) -> _Select: ...
+
+
 class _Poller:
     """A fixed set of sockets, for which one thread at a time can wait."""
 
-    def __init__(self, alarm: _Alarm, waits: list[Wait], find: Callable[[str], Any]) -> None:
-        """`find` returns a function of the `select` module."""
+    def __init__(self, alarm: _Alarm, waits: list[Wait], find: _Find) -> None:
         self.alarm, self.waits = alarm, waits
         self.seconds = min([WAIT_SECONDS_MAX, *[each.seconds for each in waits]])
         """The longest that a wait may take."""
         poll = find("poll")() if hasattr(select, "poll") else _SelectPoll(find("select"))
         for stream, is_writing, _ in (Wait(alarm.reader), *waits):
             if stream is not None:
+                assert hasattr(stream, "fileno")  # the other streams need an event loop
                 poll.register(stream.fileno(), _READ_WRITE if is_writing else _READ)
         self.poll: Callable[[float], object] = poll.poll
         """Waits for some milliseconds, or until a socket is ready."""
@@ -97,7 +108,7 @@ class _Poller:
 class _SelectPoll:
     """As much of `select.poll` as a `_Poller` needs, for the platforms that lack it."""
 
-    def __init__(self, wait: Callable[[list[int], list[int], list[int], float], object]) -> None:
+    def __init__(self, wait: _Select) -> None:
         self._wait = wait
         self._events: dict[int, int] = {}
         self.register = self._events.__setitem__
@@ -157,7 +168,7 @@ class Driver(BaseDriver):
         opened: list[socket.socket] = []
         steps = self._dial.connect(*channel.target, opened, renews=channel.renews)
         connection = PolledTransport(channel, steps, opened)
-        self._sockets[id(connection)] = connection.opened
+        self._sockets[id(connection)] = opened
         self._connections += (connection,)
         return connection
 
@@ -171,10 +182,13 @@ class Driver(BaseDriver):
             if self._is_stepping:  # a finalizer or a signal handler is releasing something
                 self._core.keeper.callbacks.append(partial(self.step, action, *arguments))
                 return None  # type: ignore[return-value]  # such actions have no result
-            result: T = self._step(call, partial(action, *arguments))
-            return result
+            return self._step(call, partial(action, *arguments))
 
-    def _step(self, action: Callable[[Any], Any] | None, argument: object) -> Any:
+    @overload
+    def _step(self, action: Callable[[R], T], argument: R) -> T: ...
+    @overload
+    def _step(self, action: None, argument: object) -> None: ...
+    def _step(self, action: Callable[[R], T] | None, argument: R) -> T | None:
         """Take a step under the mutex. Without an action, handle what has arrived."""
         core = self._core
         try:
@@ -253,7 +267,7 @@ class Driver(BaseDriver):
         """Accept a request without waiting for it."""
         self.step(self.core.submit, request)
 
-    def _call(self, request: Command | ClientQuery | Condition, convert: Convert) -> Any:
+    def _call(self, request: Command | ClientQuery | Condition, convert: Convert[R, T]) -> R | T:
         """Send a request, and then wait and receive until it has an outcome."""
         if self.before_call is not None:
             self.before_call()
@@ -263,7 +277,7 @@ class Driver(BaseDriver):
                 "the same connection: set a flag or raise an exception instead"
             )
         core = self._core
-        action: Callable[[Any], None] | None = core.submit
+        action: Callable[[Command | ClientQuery | Condition], None] | None = core.submit
         try:
             while True:
                 with self._mutex:
@@ -313,7 +327,7 @@ class Driver(BaseDriver):
             wakeup = self._followers[request] = native.Wakeup()
             seconds = max(request.deadline - now, UNREAD_SECONDS_MAX)
             return wakeup.wait, min(seconds, WAIT_SECONDS_MAX)
-        transport: Any = core.channel.transport
+        transport = core.channel.transport
         waits = [] if transport is None else [transport.wait]
         if (
             front is None

@@ -43,7 +43,14 @@ from unisono._base.holds import (
 from unisono._base.text import show_value
 from unisono.store import limits
 from unisono.store.client import fences
-from unisono.store.client.fences import Fence, FencedBlock, seconds_left, watch_exit, watched_exit
+from unisono.store.client.fences import (
+    Fence,
+    FencedBlock,
+    LastExit,
+    seconds_left,
+    watch_exit,
+    watched_exit,
+)
 from unisono.store.client.remote.requests import Outcome
 from unisono.store.client.stopping import STOPPED, StopFlag, Stopped, check_stop
 from unisono.store.client.sync.handles import FencedSession, T, create_handle
@@ -99,6 +106,8 @@ class Lock:
         ...     print(held.token > 0)
         True
     """
+
+    _last_exit: LastExit
 
     def __init__(
         self,
@@ -296,6 +305,7 @@ class Acquisition:
         True
     """
 
+    _last_exit: LastExit
     _claim: Claim
     """It exists once the connection has a lease."""
 

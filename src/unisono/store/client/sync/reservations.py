@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import islice
 from math import inf
-from typing import Any, Final, Generic, NoReturn
+from typing import Any, Final, Generic, NoReturn, Protocol
 
 from unisono._base.errors import (
     CommitUnknown,
@@ -39,7 +39,7 @@ from unisono.store.client.remote.requests import CLOSED, WriteDestination, encod
 from unisono.store.client.stopping import StopFlag, Stopped
 from unisono.store.client.sync.primitives import IS_BLOCKING, Event, LossGuard, defer
 from unisono.store.client.sync.session import Session
-from unisono.store.wire.calls import RELEASE_UNTOUCHED, A, CommandType, JobRow, QueueCalls
+from unisono.store.wire.calls import RELEASE_UNTOUCHED, A, CommandType, JobRow, QueueCalls, R_co
 from unisono.store.wire.values import V
 
 LOG: Final = logging.getLogger("unisono")
@@ -269,6 +269,12 @@ class SharedHold:
                 self._session.clean_up(RELEASE_UNTOUCHED, name, (ticket,), lease=state.id)
 
 
+class _End(Protocol[R_co]):
+    """Ends a reservation with a command."""
+
+    def __call__(self, command: CommandType[A, None], arguments: A, /) -> R_co: ...
+
+
 class Reservation:
     """A request for one job, and then the claim to it.
 
@@ -389,26 +395,26 @@ class Reservation:
         finally:
             self.end(command, arguments)
 
-    def plan_failure(
-        self, error: BaseException, *, is_interrupted: bool
-    ) -> tuple[CommandType[Any, None], tuple[object, ...]]:
-        """Return the command that an error calls for, and its arguments. Raises UsageError."""
+    def report_failure(
+        self, error: BaseException, end: _End[R_co], *, is_interrupted: bool
+    ) -> R_co:
+        """Pass `end` the command that an error calls for, and its arguments. Raises UsageError."""
         reason = encode_reason(describe_error(error := unwrap(error)))
         pause_ms = error._delay_ms if isinstance(error, Retry) else None
         if pause_ms is not None or isinstance(error, GiveUp):
             if not self.is_at_level_6:  # a refused command would leave the job reserved
                 raise UsageError(f"{type(error).__name__} needs format level 6: {RAISE_ADVICE}")
-            return QueueCalls.reschedule, (self.ticket, reason, pause_ms)
+            return end(QueueCalls.reschedule, (self.ticket, reason, pause_ms))
         if is_fault_of_store(error):
-            return QueueCalls.postpone, (self.ticket, reason)
-        return QueueCalls.fail, (self.ticket, reason, is_interrupted)
+            return end(QueueCalls.postpone, (self.ticket, reason))
+        return end(QueueCalls.fail, (self.ticket, reason, is_interrupted))
 
     def fail(self, error: BaseException, *, is_interrupted: bool) -> None:
         """End the attempt in the background. Raises UsageError if `error` needs a higher level."""
         try:
-            self.end(*self.plan_failure(error, is_interrupted=is_interrupted))
+            self.report_failure(error, self.end, is_interrupted=is_interrupted)
         except UsageError as refusal:
-            self.end(*self.plan_failure(refusal, is_interrupted=False))
+            self.report_failure(refusal, self.end, is_interrupted=False)
             raise
 
     def settle(self, timeout: float | None = None) -> None:

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf
-from typing import Any, Final, TypedDict, TypeVar, Unpack, overload
+from typing import Final, TypedDict, TypeVar, Unpack, overload
 from weakref import ref
 
 from msgspec.structs import replace
@@ -78,7 +78,7 @@ class WriteOptions(WaitOptions, total=False):
 class Completion(Event):
     """The outcome of a call that runs in the background."""
 
-    result: Any = None
+    result: object = None
     error: Exception | None = None
 
     def notify(self, call: Outcome) -> None:
@@ -177,14 +177,14 @@ class Session(Driver):
         call: QueryType[A, R],
         name: str | bytes,
         arguments: A,
-        convert: Convert = None,
+        convert: Convert[R, T] = None,
         *,
         waits: bool = False,
         timeout: float | None = None,
         hold: Hold | None = None,
         stop: StopFlag | None = None,
         is_under_lock: bool = False,
-    ) -> Any:
+    ) -> R | T:
         """Ask a member, and return `convert(answer)`. Raises LeaseLost once `hold` is lost.
 
         A `name` in bytes must come from `encode_name`.
@@ -260,18 +260,29 @@ class Session(Driver):
     def write(
         self, to: WriteDestination, call: CommandType[A, R], arguments: A, convert: Callable[[R], T]
     ) -> T: ...
+    @overload
     def write(
         self,
         to: WriteDestination,
         call: CommandType[A, R],
         arguments: A,
-        convert: Convert = None,
+        convert: Convert[R, T],
+        *,
+        is_fenced: bool,
+        **options: Unpack[WaitOptions],
+    ) -> R | T: ...
+    def write(
+        self,
+        to: WriteDestination,
+        call: CommandType[A, R],
+        arguments: A,
+        convert: Convert[R, T] = None,
         *,
         is_fenced: bool = True,
         waits: bool = False,
         timeout: float | None = None,
         stop: StopFlag | None = None,
-    ) -> Any:
+    ) -> R | T:
         """Execute a command at most once, after all earlier ones, and return `convert(result)`."""
         if not forks.IS_CHECKED[0]:
             forks.check()
@@ -288,14 +299,14 @@ class Session(Driver):
         try:
             captured, size = capture(arguments)
         except ClusterError as error:
-            return self.refuse(to, error)
+            return self.refuse(to, call, error)
         deadline, patience = self.find_limits(timeout, waits)
         request = Command(deadline, patience, to, call.name, captured, size)
         return self._call(request if stop is None else self.heed(stop, request), convert)
 
-    def refuse(self, to: WriteDestination, error: ClusterError) -> Any:
+    def refuse(self, to: WriteDestination, call: CommandType[A, R], error: ClusterError) -> R:
         """Fail a command that is too large through its result, so that others around it go on."""
-        request = Command(inf, inf, to, "", (), 0)
+        request = Command(inf, inf, to, call.name, (), 0)
         request.fail(error.with_traceback(None), is_silent=False)
         return self._call(request, None)
 

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from datetime import timedelta
 from typing import Any, Final, Literal, Self, TypeVar, TypeVarTuple, overload
 
@@ -16,7 +16,7 @@ from unisono.store.client import fences
 from unisono.store.client.entries import AnyLease, Enqueued, Job, Put
 from unisono.store.client.remote.requests import WriteDestination
 from unisono.store.client.sync.dictionary import Dict, has_ephemeral_keys
-from unisono.store.client.sync.job_queue import Queue
+from unisono.store.client.sync.job_queue import KEYED_PUTS, Queue
 from unisono.store.client.sync.primitives import IS_BLOCKING, sleep
 from unisono.store.client.sync.reservations import Reservation
 from unisono.store.client.sync.session import Session
@@ -26,6 +26,7 @@ from unisono.store.wire.calls import (
     KeyChanges,
     QueueCalls,
     Step,
+    StepResult,
     TransactionCalls,
     as_row,
 )
@@ -100,7 +101,7 @@ class Transaction:
     def get(self, items: Dict[K, V], key: K) -> V | None: ...
     @overload
     def get(self, items: Dict[K, V], key: K, default: T) -> V | T: ...
-    def get(self, items: Dict[K, V], key: K, default: Any = None) -> Any:
+    def get(self, items: Dict[K, V], key: K, default: T | None = None) -> V | T | None:
         """Return the value of `key` in `items`, or `default`, and `require` that it stays so.
 
         A key that this transaction has set or deleted is read from its own changes.
@@ -183,11 +184,14 @@ class Transaction:
         The jobs that the transaction acknowledges go first, and so free their keys and their room.
         """
         name = self._include(queue, Queue)
-        command, arguments = queue._encode_put(
-            value, key, delay, priority, attempts, backoff, follow_up, replace
-        )
+        stored, job = queue._encode_put(value, key, delay, priority, attempts, backoff, replace)
+        if stored is None:
+            command = QueueCalls.follow_up.name if follow_up else QueueCalls.put.name
+        else:
+            command = KEYED_PUTS[bool(replace), bool(follow_up)].name
+        arguments: list[object] = [*job] if stored is None else [stored, *job]
         self._count_bytes(sum(len(each) for each in arguments if type(each) is bytes))
-        self._puts.append(as_row((QueueCalls.kind, name, command.name, [*arguments])))
+        self._puts.append(as_row((QueueCalls.kind, name, command, arguments)))
 
     def acknowledge(self, job: Job[Any]) -> None:
         """Delete `job`, and commit only if it still exists, whoever holds it by then.
@@ -245,10 +249,10 @@ class Transaction:
 
     def _list_steps(self) -> list[Step]:
         """Return the acknowledgements first, so that a finished job is not taken for a conflict."""
-        steps: list[Step] = [
-            as_row((QueueCalls.kind, queue.encode(), QueueCalls.discard.name, [job]))
-            for queue, job in self._jobs
-        ]
+        steps: list[Step] = []
+        for queue, job in self._jobs:
+            step: Step = QueueCalls.kind, queue.encode(), QueueCalls.discard.name, [job]
+            steps.append(as_row(step))
         for name, changes in self._keys.items():
             steps.append(as_row((DictCalls.kind, name, DictCalls.transaction.name, [*changes])))
         return steps + self._puts
@@ -267,13 +271,17 @@ class Transaction:
             raise
         for reservation in self._jobs.values():
             reservation.on_transaction()
-        by_name: dict[bytes, Any] = dict(zip(parts, map(iter, results), strict=True))
+        by_name: dict[bytes, Iterator[StepResult]] = dict(
+            zip(parts, map(iter, results), strict=True)
+        )
         for kind, name, command, _ in steps:
             result = next(by_name[name])
-            if kind == DictCalls.kind:
+            if not isinstance(result, int):
+                self.enqueued.append(Enqueued(*result))
+            elif kind == DictCalls.kind:
                 self.revisions[name.decode()] = result
             elif command != QueueCalls.discard.name:
-                self.enqueued.append(Enqueued(*([result, True] if type(result) is int else result)))
+                self.enqueued.append(Enqueued(result, True))
 
     def _check_level(self) -> None:
         """Explain the refusal of a cluster that takes the transaction for an unknown object."""

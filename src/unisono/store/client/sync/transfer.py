@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Final, Protocol, TypeAlias, cast
 
 from unisono._base.errors import CommitUnknown, Unavailable, UnisonoError, UsageError
 from unisono.store.client.import_progress import (
@@ -27,6 +27,8 @@ from unisono.store.client.sync.dictionary import Dict
 from unisono.store.client.sync.job_queue import Queue
 from unisono.store.client.sync.primitives import run_blocking
 from unisono.store.wire.calls import (
+    Columns,
+    CommandType,
     CounterCalls,
     DictCalls,
     DumpPage,
@@ -35,15 +37,38 @@ from unisono.store.wire.calls import (
     SetCalls,
 )
 from unisono.store.wire.export_files import ExportFile, File, ImportFile
-from unisono.store.wire.export_format import ImportBatch
-from unisono.store.wire.import_rows import DIFFERENT, NEW, POLICIES, SAME, select_rows, split_value
+from unisono.store.wire.export_format import ImportBatch, ObjectLimits
+from unisono.store.wire.import_rows import (
+    DIFFERENT,
+    NEW,
+    POLICIES,
+    SAME,
+    JobImport,
+    KeyImport,
+    select_rows,
+    split_value,
+)
+from unisono.store.wire.keys import StoredKey
 
 if TYPE_CHECKING:
     from unisono.store.client.sync.session import Session
 
 Progress: TypeAlias = Callable[[int, int], None]
 REQUESTS_IN_FLIGHT_MAX: Final = 16
-_CALLS: Final[dict[str, Any]] = {x.kind: x for x in (DictCalls, SetCalls, CounterCalls, QueueCalls)}
+
+
+class _Calls(Protocol):
+    """The calls of a kind that only a member or a file names. Not every kind has `stage`."""
+
+    dump: QueryType[tuple[StoredKey | int | None], DumpPage]
+    compare: QueryType[tuple[Columns], bytes]
+    stage: CommandType[tuple[bytes], None]
+    restore: CommandType[tuple[Columns, str, *tuple[bytes, ...]], bytes]
+
+
+_CALLS: Final = {
+    each.kind: cast("_Calls", each) for each in (DictCalls, SetCalls, CounterCalls, QueueCalls)
+}
 
 
 # -- Exports ---------------------------------------------------------------------------------------
@@ -58,9 +83,8 @@ def export_objects(
 ) -> int:
     """Write objects whose sizes add up to about `total`, and return the number of records."""
 
-    def dump(name: str, kind: str, start: object = None) -> DumpPage:
-        call: QueryType[tuple[object], DumpPage] = _CALLS[kind].dump
-        return session.read(call, name, (start,))
+    def dump(name: str, kind: str, start: StoredKey | int | None = None) -> DumpPage:
+        return session.read(_CALLS[kind].dump, name, (start,))
 
     target, pages, done = run_blocking(ExportFile, file), deque[DumpPage](), 0
     try:
@@ -155,10 +179,10 @@ class _Import:
         if not batch.rows:
             return
         calls, rows, head = _CALLS[batch.kind], batch.rows, b""
-        if len(rows) == 1 and hasattr(calls, "stage"):  # a large value has a batch to itself
+        if len(rows) == 1 and isinstance(rows[0], KeyImport | JobImport):  # a large value is alone
             head, row = split_value(rows[0])
             rows = [row]
-        columns = [*map(list, zip(*rows, strict=True))]
+        columns: Columns = [*map(list, zip(*rows, strict=True))]
         if self._is_writing:
             if head:
                 session.command(calls.stage, name, (head,), alone=True)
@@ -186,7 +210,7 @@ class _Import:
         *_, current = self._session.read(_CALLS[batch.kind].dump, batch.name, (None,))
         verdict = SAME if current == batch.limits else DIFFERENT if current else NEW
         self._count(batch, self._tally, verdicts := bytes([verdict]))
-        for limits in select_rows([batch.limits or {}], verdicts, self._policy):
+        for limits in select_rows([batch.limits or ObjectLimits()], verdicts, self._policy):
             if self._is_writing:
                 handle = Dict if batch.kind == DictCalls.kind else Queue
                 handle(self._session, batch.name).set_limits(**limits)
