@@ -98,6 +98,20 @@ def test_ticks_do_not_grow_with_the_objects(
     simulate(work, directory=tmp_path)
 
 
+def test_change_of_view_visits_no_object(tmp_path: Path) -> None:
+    async def work(members: Members) -> None:
+        async with members.connect() as client:
+            for number in range(OBJECTS):
+                await (await client.open(f"d{number}", Dict)).set("key", 1, ttl=3600)
+        await asyncio.sleep(1)
+        clocks = find_member(members, 2).key_expiry._objects
+        with patch.object(clocks, "on_changed", wraps=clocks.on_changed) as visit:
+            await restart(members, 1)
+        assert not visit.called
+
+    simulate(work, directory=tmp_path)
+
+
 @pytest.mark.parametrize("level", [pytest.param(4, marks=pytest.mark.long), 5])
 def test_timers_stay_exact_across_an_upgrade(level: int) -> None:
     """Timers run out before, during and after the raise. One member has just lost the time."""

@@ -62,10 +62,12 @@ class ObjectClocks:
 
     def on_synced(self) -> None:
         """Handle the start of a view."""
-        call_in_slices(self._on_view, self._catalog.objects.running)
+        if self._catalog.objects.clock.is_active:  # the conversion tells the others the time
+            call_in_slices(self.on_changed, self.tickers)
+        else:
+            call_in_slices(self._on_view, self._catalog.objects.running)
 
     def _on_view(self, name: bytes) -> None:
-        # From level 6, the conversion tells the others the time.
         if not self._catalog.objects.clock.is_active and (ticker := self.tickers.get(name)):
             ticker.on_view()
         self.on_changed(name)
