@@ -397,6 +397,14 @@ def _read_seconds(options: Mapping[str, Any], name: str, default: float) -> floa
 # -- Groups ----------------------------------------------------------------------------------------
 
 
+class _Membership(NamedTuple):
+    lease: blocking.Lease | None
+    """The lease with which the coordinator joined."""
+    capabilities: bytes
+    created_at: datetime
+    """Tells this join from a later one by another coordinator with the same member ID."""
+
+
 class Groups:
     """One coordinator's access to the groups, their members and their leaders in a `Dict`.
 
@@ -417,8 +425,8 @@ class Groups:
         self._member = member
         self._lease_seconds = lease_seconds
         self._lease: blocking.Lease | None = None
-        self._joined: dict[bytes, tuple[blocking.Lease | None, bytes]] = {}
-        """By group: the lease with which this coordinator joined, and its encoded capabilities."""
+        self._joined: dict[bytes, _Membership] = {}
+        """By group."""
         self._terms: dict[bytes, int] = {}
         """By group: the revision of the last election that `elect` has reported."""
         self.withdrawn: set[bytes] = set()
@@ -466,7 +474,7 @@ class Groups:
             record = {"capabilities": capabilities, "created_at": now, "updated_at": now}
             puts = {key: blocking.Put(record, lease=self._lease), key_of("joined", group): None}
             if self.entries.transaction(require=required, put=puts) is not None:
-                self._joined[group] = self._lease, capabilities
+                self._joined[group] = _Membership(self._lease, capabilities, now)
                 self.withdrawn.discard(group)
                 return
 
@@ -487,7 +495,7 @@ class Groups:
             if self.entries.set(entry.key, record, if_revision=entry.revision):
                 break
         if group in self._joined:
-            self._joined[group] = self._joined[group][0], capabilities
+            self._joined[group] = self._joined[group]._replace(capabilities=capabilities)
 
     def members(self, group: bytes) -> dict[bytes, Any]:
         """Return the members of a group and their capabilities."""
@@ -536,9 +544,15 @@ class Groups:
         """Renew the lease, and rejoin the groups that were joined with an expired one."""
         if self._lease:
             self._renew_lease()
-        for group, (lease, capabilities) in [*self._joined.items()]:
-            if self._own_revision(self.entries.entry(key_of("member", group, self._member))):
-                self._joined[group] = self._lease, capabilities
+        keys = {group: key_of("member", group, self._member) for group in self._joined}
+        records = self.entries.get_many(keys.values())
+        for group, key in keys.items():
+            lease, capabilities, created_at = self._joined[group]
+            if lease is self._lease and key in records and records[key]["created_at"] == created_at:
+                continue
+            if (entry := self.entries.entry(key)) and self._own_revision(entry):
+                created_at = entry.value["created_at"]
+                self._joined[group] = _Membership(self._lease, capabilities, created_at)
             elif lease is self._renew_lease():  # it outlived the key, which was removed on purpose
                 del self._joined[group]
             else:

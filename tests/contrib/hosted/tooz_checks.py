@@ -16,6 +16,8 @@ from tests.contrib.url_table import check_never_leased, check_urls
 from tests.rigs.processes.members import MemberCluster, members
 from tests.rigs.processes.programs import wait_until
 from unisono import blocking
+from unisono.store.client.remote.channel import Channel
+from unisono.store.wire.messages import Read, Write
 
 Start: TypeAlias = Callable[..., CoordinationDriver]
 GROUP = b"workers"
@@ -190,6 +192,31 @@ def test_heartbeat_does_not_undo_a_removal(start: Start) -> None:
     start(b"a").leave_group(GROUP).get()
     member.heartbeat()
     assert member.get_members(GROUP).get() == set()
+
+
+def test_heartbeat_leaves_a_membership_that_has_passed_to_a_namesake(start: Start) -> None:
+    first, second = start(b"a"), start(b"a")
+    first.join_group_create(GROUP)
+    second.leave_group(GROUP).get()
+    second.join_group(GROUP).get()
+    first.heartbeat()
+    assert not first._open.groups._joined
+
+
+def test_requests_do_not_grow_with_the_groups(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Renewals travel on a connection of their own, and are not counted."""
+    me, sent, send = start(b"a"), list[type](), Channel.send
+    for number in range(5):
+        me.join_group_create(b"group %d" % number)
+    monkeypatch.setattr(Channel, "send", lambda self, x: (sent.append(type(x)), send(self, x)))
+    me.heartbeat()
+    assert [each for each in sent if each in (Read, Write)] == [Read]
+    sent.clear()
+    with me.get_lock(b"lock"):
+        pass
+    assert [each for each in sent if each in (Read, Write)] == [Write, Write]
 
 
 def test_watchers_see_every_change_in_order(start: Start) -> None:
