@@ -52,7 +52,8 @@ def render_breadth(records: dict[str, Any]) -> dict[str, str]:
     def list_machines(names: Iterable[str]) -> str:
         return "".join(sorted({f"\nMeasured on {describe_machine(records[x])}.\n" for x in names}))
 
-    scope = f"\nThe table is chosen from {len(rows)} measured rows, not from all of them.\n"
+    compared = sum(map(breadth.has_peer, rows.values()))
+    scope = f"\nThese are the worst of {compared} rows that were measured beside a peer.\n"
     blocks = {"worst": breadth.worst_rows(rows) + scope + list_machines(rows)}
     blocks["large"] = breadth.large_sizes(rows) + list_machines(rows.keys() & breadth.LARGE_ROWS)
     for name in rows.keys() & {"celery-groups"}:

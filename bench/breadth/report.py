@@ -122,6 +122,11 @@ def worst_rows(rows: Mapping[str, Saved]) -> str:
     return format_table(header, (cells for _, cells in sorted(found, reverse=True)[:WORST_ROWS]))
 
 
+def has_peer(runs: Saved) -> bool:
+    """Return True if a row was measured beside a peer that the manual shows."""
+    return any(PEERS.keys() & systems for rounds in runs.values() for systems in rounds[0].values())
+
+
 def large_sizes(rows: Mapping[str, Saved]) -> str:
     """Return a table of the worst growth and the longest pause in each row of `LARGE_ROWS`."""
     lines = []

@@ -87,6 +87,7 @@ def django_single(lab: Lab, n: int) -> None:
             "touch": lambda i: cache.touch(key(i), 500),
             "delete, present": lambda i: cache.delete(f"g{i}"),
             "delete, absent": lambda i: cache.delete(f"g{i}"),
+            "add, half present": lambda i: cache.add(f"g{i // 2}", 1),
             "lock": hold,
             "session: create": log_in,
             "session: change": change,
