@@ -140,7 +140,8 @@ the message. Both use Corosync's own libcpg over shared memory, and the daemons 
 Each of these either does all the work of the steps that it skips, or changes nothing. The other
 node cannot tell whether one was taken. The savings are bytecodes of CPython 3.11 for each 64-byte
 message, in all nodes together. A message costs their cores about 2,900 if one of three nodes sends
-and waits, and 5,000 if each of five does; `tests/engine/core/test_costs.py` limits these counts.
+and waits, and 5,000 if each of five does; `tests/engine/core/test_costs.py` limits these counts,
+together with those of its harness.
 
 * **Sending while the token is held here** skips the queue in steps 3 to 5. {engine/core.py
   NodeCore.relay} calls {engine/services/cpg.py Cpg.relay} and {engine/totem/token_visit.py

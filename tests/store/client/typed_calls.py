@@ -18,6 +18,7 @@ from unisono.store.wire.calls import (
     LockCalls,
     QueueCalls,
     as_row,
+    make_step,
 )
 
 
@@ -30,6 +31,7 @@ async def call_with_asyncio(session: Session, to: WriteDestination) -> None:
     await session.write(to, DictCalls.get, ("key",))  # type: ignore[call-overload]  # a query
     await session.read(DictCalls.count, "", ("",), bytes.hex)  # type: ignore[arg-type]  # gets int
     session.clean_up(LockCalls.leave, "name", (1, 2), lease=1)  # type: ignore[misc]  # too many
+    make_step(QueueCalls.discard, b"name", ("1",))  # type: ignore[misc]  # not an int
 
 
 def call_with_threads(session: BlockingSession) -> str:

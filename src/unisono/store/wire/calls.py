@@ -320,6 +320,12 @@ StepResult: TypeAlias = int | tuple[int, bool]
 """A revision, whether a job was deleted, or a job's ID and, if it has a key, whether it is new."""
 
 
+def make_step(call: CommandType[A, object], name: bytes, arguments: A) -> Step:
+    """Return the step of a transaction that applies a command to the object `name`."""
+    step: Step = call.kind, name, call.name, [*arguments]
+    return as_row(step)
+
+
 class TransactionCalls:
     """Implemented in `state.transactions`. The permissions apply to the names in the steps."""
 

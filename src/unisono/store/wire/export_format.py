@@ -151,7 +151,7 @@ class _JobLine(_Line, tag="Queue"):
     due_at: Time = 0
     started_at: Time = 0
     failed_at: Time = 0
-    holder: Any = None
+    holder: object = None
     successor: int | None = None
 
     def to_row(self) -> JobImport | None:

@@ -27,7 +27,7 @@ from unisono.store.wire.calls import (
     Step,
     StepResult,
     TransactionCalls,
-    as_row,
+    make_step,
 )
 from unisono.store.wire.keys import NO_EXPIRY, Key, check_key_count
 from unisono.store.wire.plain_values import describe_excess
@@ -185,12 +185,11 @@ class Transaction:
         name = self._include(queue, Queue)
         stored, job = queue._encode_put(value, key, delay, priority, attempts, backoff, replace)
         if stored is None:
-            command = QueueCalls.follow_up.name if follow_up else QueueCalls.put.name
+            step = make_step(QueueCalls.follow_up if follow_up else QueueCalls.put, name, job)
         else:
-            command = KEYED_PUTS[bool(replace), bool(follow_up)].name
-        arguments: list[object] = [*job] if stored is None else [stored, *job]
-        self._count_bytes(sum(len(each) for each in arguments if type(each) is bytes))
-        self._puts.append(as_row((QueueCalls.kind, name, command, arguments)))
+            step = make_step(KEYED_PUTS[bool(replace), bool(follow_up)], name, (stored, *job))
+        self._count_bytes(sum(len(each) for each in (stored, *job) if type(each) is bytes))
+        self._puts.append(step)
 
     def acknowledge(self, job: Job[Any]) -> None:
         """Delete `job`, and commit only if it still exists, whoever holds it by then.
@@ -248,12 +247,9 @@ class Transaction:
 
     def _list_steps(self) -> list[Step]:
         """Return the acknowledgements first, so that a finished job is not taken for a conflict."""
-        steps: list[Step] = []
-        for queue, job in self._jobs:
-            step: Step = QueueCalls.kind, queue.encode(), QueueCalls.discard.name, [job]
-            steps.append(as_row(step))
+        steps = [make_step(QueueCalls.discard, queue.encode(), (job,)) for queue, job in self._jobs]
         for name, changes in self._keys.items():
-            steps.append(as_row((DictCalls.kind, name, DictCalls.transaction.name, [*changes])))
+            steps.append(make_step(DictCalls.transaction, name, changes))
         return steps + self._puts
 
     async def _commit(self) -> None:

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import islice
-from typing import TYPE_CHECKING, Final, Protocol, TypeAlias, cast
+from typing import TYPE_CHECKING, Final, TypeAlias, cast
 
 from unisono._base.errors import CommitUnknown, Unavailable, UnisonoError, UsageError
 from unisono.store.client.aio.dictionary import Dict
@@ -27,7 +27,6 @@ from unisono.store.client.import_progress import (
 )
 from unisono.store.wire.calls import (
     Columns,
-    CommandType,
     CounterCalls,
     DictCalls,
     DumpPage,
@@ -54,20 +53,14 @@ if TYPE_CHECKING:
 
 Progress: TypeAlias = Callable[[int, int], None]
 REQUESTS_IN_FLIGHT_MAX: Final = 16
-
-
-class _Calls(Protocol):
-    """The calls of a kind that only a member or a file names. Not every kind has `stage`."""
-
-    dump: QueryType[tuple[StoredKey | int | None], DumpPage]
-    compare: QueryType[tuple[Columns], bytes]
-    stage: CommandType[tuple[bytes], None]
-    restore: CommandType[tuple[Columns, str, *tuple[bytes, ...]], bytes]
-
-
-_CALLS: Final = {
-    each.kind: cast("_Calls", each) for each in (DictCalls, SetCalls, CounterCalls, QueueCalls)
+_KINDS: Final = DictCalls, SetCalls, CounterCalls, QueueCalls
+_DUMPS: Final = {
+    each.kind: cast("QueryType[tuple[StoredKey | int | None], DumpPage]", each.dump)
+    for each in _KINDS
 }
+"""Each kind has its own type of start, which the client only passes on from the previous page."""
+_COMPARISONS: Final = {each.kind: each.compare for each in _KINDS}
+_RESTORES: Final = {each.kind: each.restore for each in (DictCalls, SetCalls, CounterCalls)}
 
 
 # -- only with an event loop -----------------------------------------------------------------------
@@ -91,7 +84,7 @@ async def export_objects(
     """Write objects whose sizes add up to about `total`, and return the number of records."""
 
     def dump(name: str, kind: str, start: StoredKey | int | None = None) -> Call[DumpPage]:
-        return session.read(_CALLS[kind].dump, name, (start,))
+        return session.read(_DUMPS[kind], name, (start,))
 
     target, pages, done = await run_blocking(ExportFile, file), deque[Call[DumpPage]](), 0
     try:
@@ -187,18 +180,23 @@ class _Import:
             batch, tally = queue.advance(batch), queue.tally
         if not batch.rows:
             return
-        calls, rows, head = _CALLS[batch.kind], batch.rows, b""
+        rows, head = batch.rows, b""
         if len(rows) == 1 and isinstance(rows[0], KeyImport | JobImport):  # a large value is alone
             head, row = split_value(rows[0])
             rows = [row]
         columns: Columns = [*map(list, zip(*rows, strict=True))]
         if self._is_writing:
             if head:
-                await session.command(calls.stage, name, (head,), alone=True)
-            arguments = columns, self._policy, *(queue.move_mark() if queue else ())
-            call = session.command(calls.restore, name, arguments, alone=True)
+                stage = QueueCalls.stage if queue else DictCalls.stage
+                await session.command(stage, name, (head,), alone=True)
+            arguments = columns, self._policy
+            if queue:
+                marked = *arguments, *queue.move_mark()
+                call = session.command(QueueCalls.restore, name, marked, alone=True)
+            else:
+                call = session.command(_RESTORES[batch.kind], name, arguments, alone=True)
         else:
-            call = session.read(calls.compare, name, (columns,))
+            call = session.read(_COMPARISONS[batch.kind], name, (columns,))
         self._pending.append((batch, tally, call))
 
     async def _collect(self, remaining: int) -> None:
@@ -216,7 +214,7 @@ class _Import:
             )
 
     async def _apply_limits(self, batch: ImportBatch) -> None:
-        *_, current = await self._session.read(_CALLS[batch.kind].dump, batch.name, (None,))
+        *_, current = await self._session.read(_DUMPS[batch.kind], batch.name, (None,))
         verdict = SAME if current == batch.limits else DIFFERENT if current else NEW
         self._count(batch, self._tally, verdicts := bytes([verdict]))
         for limits in select_rows([batch.limits or ObjectLimits()], verdicts, self._policy):

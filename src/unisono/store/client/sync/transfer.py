@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import islice
-from typing import TYPE_CHECKING, Final, Protocol, TypeAlias, cast
+from typing import TYPE_CHECKING, Final, TypeAlias, cast
 
 from unisono._base.errors import CommitUnknown, Unavailable, UnisonoError, UsageError
 from unisono.store.client.import_progress import (
@@ -28,7 +28,6 @@ from unisono.store.client.sync.job_queue import Queue
 from unisono.store.client.sync.primitives import run_blocking
 from unisono.store.wire.calls import (
     Columns,
-    CommandType,
     CounterCalls,
     DictCalls,
     DumpPage,
@@ -55,20 +54,14 @@ if TYPE_CHECKING:
 
 Progress: TypeAlias = Callable[[int, int], None]
 REQUESTS_IN_FLIGHT_MAX: Final = 16
-
-
-class _Calls(Protocol):
-    """The calls of a kind that only a member or a file names. Not every kind has `stage`."""
-
-    dump: QueryType[tuple[StoredKey | int | None], DumpPage]
-    compare: QueryType[tuple[Columns], bytes]
-    stage: CommandType[tuple[bytes], None]
-    restore: CommandType[tuple[Columns, str, *tuple[bytes, ...]], bytes]
-
-
-_CALLS: Final = {
-    each.kind: cast("_Calls", each) for each in (DictCalls, SetCalls, CounterCalls, QueueCalls)
+_KINDS: Final = DictCalls, SetCalls, CounterCalls, QueueCalls
+_DUMPS: Final = {
+    each.kind: cast("QueryType[tuple[StoredKey | int | None], DumpPage]", each.dump)
+    for each in _KINDS
 }
+"""Each kind has its own type of start, which the client only passes on from the previous page."""
+_COMPARISONS: Final = {each.kind: each.compare for each in _KINDS}
+_RESTORES: Final = {each.kind: each.restore for each in (DictCalls, SetCalls, CounterCalls)}
 
 
 # -- Exports ---------------------------------------------------------------------------------------
@@ -84,7 +77,7 @@ def export_objects(
     """Write objects whose sizes add up to about `total`, and return the number of records."""
 
     def dump(name: str, kind: str, start: StoredKey | int | None = None) -> DumpPage:
-        return session.read(_CALLS[kind].dump, name, (start,))
+        return session.read(_DUMPS[kind], name, (start,))
 
     target, pages, done = run_blocking(ExportFile, file), deque[DumpPage](), 0
     try:
@@ -178,18 +171,23 @@ class _Import:
             batch, tally = queue.advance(batch), queue.tally
         if not batch.rows:
             return
-        calls, rows, head = _CALLS[batch.kind], batch.rows, b""
+        rows, head = batch.rows, b""
         if len(rows) == 1 and isinstance(rows[0], KeyImport | JobImport):  # a large value is alone
             head, row = split_value(rows[0])
             rows = [row]
         columns: Columns = [*map(list, zip(*rows, strict=True))]
         if self._is_writing:
             if head:
-                session.command(calls.stage, name, (head,), alone=True)
-            arguments = columns, self._policy, *(queue.move_mark() if queue else ())
-            call = session.command(calls.restore, name, arguments, alone=True)
+                stage = QueueCalls.stage if queue else DictCalls.stage
+                session.command(stage, name, (head,), alone=True)
+            arguments = columns, self._policy
+            if queue:
+                marked = *arguments, *queue.move_mark()
+                call = session.command(QueueCalls.restore, name, marked, alone=True)
+            else:
+                call = session.command(_RESTORES[batch.kind], name, arguments, alone=True)
         else:
-            call = session.read(calls.compare, name, (columns,))
+            call = session.read(_COMPARISONS[batch.kind], name, (columns,))
         self._pending.append((batch, tally, call))
 
     def _collect(self, remaining: int) -> None:
@@ -207,7 +205,7 @@ class _Import:
             )
 
     def _apply_limits(self, batch: ImportBatch) -> None:
-        *_, current = self._session.read(_CALLS[batch.kind].dump, batch.name, (None,))
+        *_, current = self._session.read(_DUMPS[batch.kind], batch.name, (None,))
         verdict = SAME if current == batch.limits else DIFFERENT if current else NEW
         self._count(batch, self._tally, verdicts := bytes([verdict]))
         for limits in select_rows([batch.limits or ObjectLimits()], verdicts, self._policy):
