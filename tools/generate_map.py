@@ -194,6 +194,7 @@ This is `await items.set("key", "value")`, from a client of a backup.
 Each client has a sans-I/O core, and a driver for asyncio and for blocking calls. The drivers differ
 in what a connection means. The store's session outlives its connections, so its driver may discard
 them. A group's membership and an AIS session's locks end with theirs, so those drivers resume.
+One shared driver would need an adapter for each core, and for AIS that saves only about 40 lines.
 
 * **The store** lets one blocking caller poll for all, chosen in {store/client/sync/driver.py
   Driver._plan_wait}. After a signal handler's exception, {store/client/remote/core.py
