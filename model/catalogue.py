@@ -448,6 +448,7 @@ OWNERSHIP: Final = (
     *_migration("heir-departs", "HEIR_REPORTS", "C0 M1 P0", starts=1),
     *_migration("owner-departs-again", "OWNER_REPORTS_AGAIN", "C0 C0 M0", starts=2, no_hook=True),
     *_migration("admitted-departs", "ADMITTED_REPORTS", "C1 M1", starts=1),
+    *_migration("loser-departs", "LOSER_REPORTS", "E0 I0 C0 M0", starts=2, no_hook=True),
     *_migration("higher-earlier-run", "MERGE_KEEPS_OPEN", "R0 P1 M0", starts=2),
     _reach("AFTER_VM_CONFIRMATION", MIGRATIONS_2),
     _reach("AFTER_RETURN", MIGRATIONS_2),

@@ -40,6 +40,7 @@
 #define ADMITTED_REPORTS       33
 #define OWNER_REPORTS_AGAIN    34
 #define MERGE_KEEPS_OPEN       35
+#define LOSER_REPORTS          36
 
 /* The situations in which a reachability check expects "off" although a host is absent. */
 #define AFTER_MIGRATION        1
@@ -429,6 +430,8 @@ inline meet() {
     EACH(a) { WHEN(HAS(group, a), merge_in(MEMORY(a))) }
     /* INVARIANT: merging is monotonic */
     EACH(a) { assert(!HAS(group, a) || PROGRESS(merged) >= PROGRESS(MEMORY(a))) }
+    WHEN(MIGRATIONS && RULE(LOSER_REPORTS), /* MachineRecord.admit_claimants */
+         merged.admitted = merged.admitted | (merged.claimants & HOLDERS(merged) & ~ONLY(merged.owner)));
     EACH(a) { WHEN(HAS(group, a), report()) }
     follow_run();
     c = 0; /* heartbeats tell the others who is certainly out */
@@ -689,6 +692,7 @@ active proctype main() {
             faults++; switch_over(OUTSIDE); printf("%d: the VM leaves the cluster\n", h)
            }
         :: SCRIPT[0] && MAY_FAIL('W', daemons) -> faults++ /* the script waits for this daemon */
+        :: SCRIPT[0] && !running && MAY_FAIL('E', ALL) -> faults++ /* or until the VM has ended */
         :: MAY_FAIL('H', daemons & ~hung) ->
             faults++; hung = hung | ONLY(h); printf("%d hangs\n", h)
         :: MAY_FAIL('S', daemons & ~stalled & ~hung) ->

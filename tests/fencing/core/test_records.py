@@ -259,6 +259,24 @@ def migrated() -> Records:
     return records
 
 
+@pytest.mark.parametrize("is_reversed", [False, True])
+def test_vm_can_leave_an_owner_that_has_lost_a_merge(is_reversed: bool) -> None:
+    """Without the hook, each partition runs the VM. It leaves host 1 while that has no daemon."""
+    ours = Records()
+    announce(ours, 1, WEB)
+    announce(ours, 2, WEB_OFF)
+    announce(ours, 1, WEB_OFF)
+    theirs = copy(ours)
+    for records, node, states in (theirs, 2, [WEB, WEB_OFF]), (ours, 1, [WEB]):
+        records.start_view(1, [node])
+        for state in states:
+            announce(records, node, state)
+    merged, other = (theirs, ours) if is_reversed else (ours, theirs)
+    merged.merge(other.snapshot(GROUP_LEVELS.high))
+    assert merged.machines.records[WEB.uuid].owner == 2
+    assert report_migration(merged, 1).has_left
+
+
 def test_confirmation_ends_only_the_migration_that_it_names() -> None:
     records = migrated()
     first = MachineConfirmed(WEB.uuid, records.machines.records[WEB.uuid].run)
