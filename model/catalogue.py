@@ -408,7 +408,6 @@ OWNERSHIP: Final = (
     Check("migrations-3", MIGRATIONS_3),
     Check("migrations-3-no-hook", MIGRATIONS_3._replace(no_hook=True, agent=True)),
     _large("large-migrations-2", MIGRATIONS_2._replace(faults=3)),
-    _large("large-migrations-2-no-hook", MIGRATIONS_2._replace(faults=3, no_hook=True)),
     _large("large-hosts-2", HOSTS_2._replace(faults=4)),
     _large("large-hosts-3", HOSTS_3._replace(faults=3)),
     _without("RING_QUORUM", bounds=HOSTS_3),
@@ -447,9 +446,10 @@ OWNERSHIP: Final = (
     *_migration("second-departure", "MARKS_DIFFER", "M0 C0 M0", starts=1, no_hook=True),
     *_migration("heir-departs", "HEIR_REPORTS", "C0 M1 P0", starts=1),
     *_migration("owner-departs-again", "OWNER_REPORTS_AGAIN", "C0 C0 M0", starts=2, no_hook=True),
+    Check("idle-owner-departs", HostBounds(2, 2, 4, "C0 R1 C0 M0", migrations=True)),
     *_migration("admitted-departs", "ADMITTED_REPORTS", "C1 M1", starts=1),
     *_migration("loser-departs", "LOSER_REPORTS", "E0 I0 C0 M0", starts=2, no_hook=True),
-    *_migration("higher-earlier-run", "MERGE_KEEPS_OPEN", "R0 P1 M0", starts=2),
+    *_migration("higher-earlier-run", "MERGE_KEEPS_OPEN", "E0 R0 R2 P1 M0 P0", hosts=3, starts=2),
     _reach("AFTER_VM_CONFIRMATION", MIGRATIONS_2),
     _reach("AFTER_RETURN", MIGRATIONS_2),
     _reach("AFTER_MIGRATION", HOSTS_2),
@@ -468,6 +468,8 @@ OWNERSHIP: Final = (
         MIGRATIONS_2._replace(starts=0, faults=3, any_source=True),
         "violated",
     ),
+    Check("limit-restart-while-absent", MIGRATIONS_2._replace(faults=3, no_hook=True), "violated"),
+    Check("limit-reopened-migration", HostBounds(3, 2, 2, "R0 R2", migrations=True), "violated"),
     Check("limit-one-table-of-three", HostBounds(3, 0, faults=3, any_request=True), "violated"),
 )
 

@@ -434,6 +434,8 @@ inline meet() {
          merged.admitted = merged.admitted | (merged.claimants & HOLDERS(merged) & ~ONLY(merged.owner)));
     EACH(a) { WHEN(HAS(group, a), report()) }
     follow_run();
+    WHEN(MIGRATIONS && merged.number && RULE(OWNER_REPORTS_AGAIN), /* MachineRecord.admit */
+         merged.admitted = merged.admitted | (group & ONLY(merged.owner) & ~HAVING(merged, ARRIVING)));
     c = 0; /* heartbeats tell the others who is certainly out */
     EACH(a) {
         if

@@ -277,6 +277,19 @@ def test_vm_can_leave_an_owner_that_has_lost_a_merge(is_reversed: bool) -> None:
     assert report_migration(merged, 1).has_left
 
 
+@pytest.mark.xfail(raises=AssertionError, reason="the report passes for the migration to host 1")
+def test_vm_can_leave_an_owner_that_has_restarted_it_in_a_partition() -> None:
+    """Without the hook, host 1 runs the VM while it takes host 2 to be running it still."""
+    ours = lost()
+    theirs = copy(ours)
+    for records, node, states in (theirs, 1, [WEB, WEB_OFF]), (ours, 2, [WEB_OFF, WEB]):
+        records.start_view(2, [node])
+        for state in states:
+            announce(records, node, state)
+    ours.merge(theirs.snapshot(GROUP_LEVELS.high))
+    assert report_migration(ours, 2).has_left
+
+
 def test_confirmation_ends_only_the_migration_that_it_names() -> None:
     records = migrated()
     first = MachineConfirmed(WEB.uuid, records.machines.records[WEB.uuid].run)
