@@ -46,6 +46,7 @@ SIMULATED_NICENESS: Final = 10
 SPREAD_ACROSS_WORKERS: Final = (
     "tests/ais/services/test_mutants.py",
     "tests/campaigns/test_campaigns.py::test_campaign_passes_one_seed",
+    "tests/engine/net/health/test_monitor.py",
     "tests/fencing/core/",
     "tests/mutants/",
     "tests/engine/services/test_quorum_enumeration.py",
