@@ -1,7 +1,6 @@
 """Tests of what a member reports and what the tools make of it, in virtual time."""
 
 import asyncio
-import cProfile
 import re
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
@@ -15,6 +14,7 @@ from msgspec import msgpack, to_builtins
 import unisono
 from tests.cli.scrapes import read_values
 from tests.store.support.lab import restore
+from tests.support.tracing import counting_calls
 from unisono._daemon.http_server import Request
 from unisono.cli.admin.command import format_status
 from unisono.cli.doctor.command import examine_member
@@ -159,9 +159,9 @@ def test_scrapes_share_their_work_which_does_not_grow_with_the_objects() -> None
     async def count_calls(node: unisono.Cluster) -> int:
         status = await node.admin.store_status()
         await asyncio.sleep(61)  # the recent latencies expire
-        with cProfile.Profile() as profile:
+        with counting_calls() as count:
             summarize_member(node._route.member, status, (b"",))
-        return sum(each.callcount for each in profile.getstats())
+        return count()
 
     async def work(node: unisono.Cluster) -> None:
         for number in range(200):

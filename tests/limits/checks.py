@@ -4,7 +4,6 @@ Work is counted in function calls, of the client and the member together.
 """
 
 import asyncio
-import cProfile
 import resource
 import selectors
 import signal
@@ -21,6 +20,7 @@ import unisono
 from tests.store.support.raw_client import RawClient
 from tests.store.support.simulated_members import Members
 from tests.support.allocations import allocating_less_than
+from tests.support.tracing import counting_calls
 from unisono._base.errors import UnisonoError
 from unisono._base.limits import MIB
 from unisono.store.server.gateway.server import Gateway
@@ -168,9 +168,9 @@ async def finish(function: Callable[..., Any], *arguments: Any) -> Any:
 
 
 async def count_calls(function: Callable[..., Any], *arguments: Any) -> int:
-    with cProfile.Profile() as profile:
+    with counting_calls() as count:
         await finish(function, *arguments)
-    return sum(each.callcount for each in profile.getstats())
+    return count()
 
 
 @dataclass

@@ -16,6 +16,7 @@ from types import FrameType
 from typing import Final
 
 import unisono
+from tests.support.tracing import collector_paused
 from unisono.replication.driver import core_factory
 from unisono.replication.protocol.replica import ReplicaCore
 from unisono.testing import Cluster, Process
@@ -25,6 +26,7 @@ PEERS: Final = [f"10.0.0.{node}:7001" for node in (1, 2, 3)]
 WRITES: Final = 20
 
 
+@collector_paused()
 def trace_write(directory: Path) -> dict[str, list[str]]:
     """Return the functions on the path by module, in the order in which they first ran."""
     cluster = Cluster(len(PEERS), seed=1, daemons=False)

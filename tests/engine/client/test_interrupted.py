@@ -16,6 +16,7 @@ import pytest
 from tests.engine.client.test_blocking import joined_pair
 from tests.engine.client.test_reconnect import run_dropping_daemon
 from tests.engine.client.waiting import block_until
+from tests.support.tracing import collector_paused
 from unisono import blocking
 from unisono._base.errors import ClusterError, UsageError
 from unisono.engine.values import Batch
@@ -44,11 +45,12 @@ def alarm_at(point: int) -> Iterator[list[int]]:
                 raise Alarm
 
     before = sys.getprofile()
-    sys.setprofile(profile)
-    try:
-        yield passed
-    finally:
-        sys.setprofile(before)
+    with collector_paused():
+        sys.setprofile(profile)
+        try:
+            yield passed
+        finally:
+            sys.setprofile(before)
 
 
 def interrupt_at_every_point(

@@ -12,6 +12,7 @@ import pytest
 from tests.engine.services.bus import settings
 from tests.engine.totem.ring import SETTINGS
 from tests.support.harness import Harness
+from tests.support.tracing import collector_paused
 from unisono import engine
 from unisono._base.ids import ClientId, Credentials, NodeId, Pid
 from unisono.engine.core import NodeCore
@@ -89,6 +90,7 @@ class Cluster(Harness[Any]):
         self.run_until(lambda: self.sent == total)
 
 
+@collector_paused()
 def count_calls(nodes: int) -> dict[str, float]:
     """Return the calls per message in each layer, with those of its helpers from other packages."""
     cluster, calls = Cluster(nodes, nodes), Counter[str]()
@@ -122,6 +124,7 @@ def test_calls_per_message(nodes: int, calls_max: int) -> None:
     assert 0 < sum(calls.values()) <= calls_max, calls
 
 
+@collector_paused()
 def count_bytecodes(nodes: int, senders: int) -> int:
     """Return the bytecodes per message in the engine, including the harness's polling."""
     cluster, count = Cluster(nodes, senders), 0

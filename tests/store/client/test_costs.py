@@ -14,6 +14,7 @@ import pytest
 
 from tests.rigs.processes.programs import wait_until
 from tests.store.client.test_calls import Site, simulated
+from tests.support.tracing import collector_paused
 from unisono import Queue, blocking
 from unisono.store.client.sync.driver import Driver
 from unisono.store.server.gateway.server import open_pipe
@@ -79,6 +80,7 @@ async def test_uncontended_lock_takes_two_writes(site: Site) -> None:
     assert [type(message) for _, message in site.seen] == [messages.Write] * 2
 
 
+@collector_paused()
 def trace_calls(call: Callable[[], object]) -> list[str]:
     """Return the Python functions and the socket operations that the calling thread runs."""
     names: list[str] = []

@@ -7,10 +7,12 @@ from types import FrameType
 
 import pytest
 
+from tests.support.tracing import collector_paused
 from unisono import UsageError, blocking
 from unisono.store.client import fences
 
 
+@collector_paused()
 def release_with_interrupt(lock: blocking.Lock, position: int) -> bool:
     """Raise at the start of one of the functions that releasing calls. Return False if none did."""
     numbers = count()

@@ -23,6 +23,7 @@ from tests.store.support.lease_model import (
     now,
     run,
 )
+from tests.support.tracing import collector_paused
 from unisono import CommitUnknown, ConfigError, LeaseLost, Unavailable
 from unisono._base.holds import FAILURE_DETECTION_SECONDS, default_lease
 from unisono.engine.client.aio.node import Node
@@ -345,7 +346,8 @@ def count_lines(crowd: int, action: Callable[[Any, Any], Coroutine[Any, Any, Any
         finally:
             sys.settrace(previous)
 
-    run(main())
+    with collector_paused():
+        run(main())
     return lines
 
 

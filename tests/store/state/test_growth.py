@@ -12,6 +12,7 @@ from unittest.mock import Mock
 import pytest
 
 from tests.store.support.lab import CLIENT, NAME, Members, Requests, restore, simulate
+from tests.support.tracing import collector_paused
 from unisono import Dict
 from unisono._base.limits import KIB, MIB
 from unisono.replication.protocol.storage import RecordAssembler, cut_into_chunks
@@ -32,6 +33,7 @@ def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(object_table, "PACKED_OBJECTS_PER_CHUNK", 16)
 
 
+@collector_paused()
 def count_calls(steps: Iterator[object]) -> int:
     """Return the number of Python calls in the longest step."""
     counts, previous = [0], sys.getprofile()
@@ -39,15 +41,11 @@ def count_calls(steps: Iterator[object]) -> int:
     def count(_frame: object, event: str, _argument: object) -> None:
         counts[-1] += event == "call"
 
-    was_enabled = gc.isenabled()
-    gc.disable()  # it would run the finalizers of other tests
     sys.setprofile(count)
     try:
         counts.extend(0 for _ in steps)
     finally:
         sys.setprofile(previous)
-        if was_enabled:
-            gc.enable()
     return max(counts)
 
 

@@ -15,6 +15,7 @@ import msgspec
 import pydantic
 import pytest
 
+from tests.support.tracing import collector_paused
 from unisono import ClusterError, UsageError
 from unisono.store.wire.exact_values import ExactEncoder
 from unisono.store.wire.plain_values import encode_value
@@ -187,6 +188,7 @@ def attempt(encode: Callable[[Any], bytes], value: Any) -> object:
         return str(error)
 
 
+@collector_paused()
 def count_calls(function: Callable[[Any], object], argument: object) -> int:
     """Return how many functions of Unisono a call runs, once its caches are warm."""
     function(argument)
