@@ -25,7 +25,6 @@ def run_metadata(data: Path = ROOT, *, is_published: bool = False) -> Metrics:
     is_changed = bool(first_output_line("git", "status", "--porcelain", "src"))
     if is_published and is_changed:
         raise SystemExit("bench: the manual names the measured commit: commit the changes in src")
-    model = re.search(r"model name\s+: (.+)", Path("/proc/cpuinfo").read_text())
     return {
         "when": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
         "commit": first_output_line("git", "rev-parse", "--short", "HEAD"),
@@ -34,11 +33,17 @@ def run_metadata(data: Path = ROOT, *, is_published: bool = False) -> Metrics:
         "python": platform.python_version(),
         "corosync": first_output_line("corosync", "-v"),
         "kernel": platform.release(),
-        "processor": model[1] if model else platform.machine(),
+        "processor": describe_processor(),
         "processors": os.cpu_count(),
         "disk": describe_disk(data),
         "load_before": os.getloadavg()[0],
     }
+
+
+def describe_processor() -> str:
+    """Return the model of the processor."""
+    model = re.search(r"model name\s+: (.+)", Path("/proc/cpuinfo").read_text())
+    return model[1] if model else platform.machine()
 
 
 def describe_disk(directory: Path) -> str:

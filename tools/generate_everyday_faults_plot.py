@@ -101,7 +101,7 @@ def summary(results: Results) -> str:
         (
             f"These are {len(rows)} schedules from seed {rows[0]['seed']}, against Corosync "
             f"{results['corosync_version']}. They ran {results['jobs']} at a time on "
-            f"{results['cores']} cores, with a load average of up to "
+            f"{results['cores']} cores ({results['processor']}), with a load average of up to "
             f"{max(row['load'] for row in rows)}."
         ),
         (

@@ -15,6 +15,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from bench.results import describe_processor
 from tests.interop.engine.everyday_faults.scoring import TARGETS, Figures, missed_targets, total
 
 
@@ -28,6 +29,7 @@ def summarize(search: Mapping[str, Any]) -> dict[str, Any]:
     banner = subprocess.run(["corosync", "-v"], capture_output=True, text=True).stdout
     return {
         "corosync_version": banner.split("'")[1],
+        "processor": describe_processor(),
         "cores": len(os.sched_getaffinity(0)),
         "unisono": ours._asdict(),
         "corosync": theirs._asdict(),
