@@ -3,12 +3,13 @@
 import json
 import os
 import platform
-import re
 import subprocess
 import time
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
+
+from tests.rigs.processor import describe_processor
 
 ROOT: Final = Path(__file__).resolve().parents[1]
 RESULTS: Final = ROOT / "bench" / "results.jsonl"
@@ -38,12 +39,6 @@ def run_metadata(data: Path = ROOT, *, is_published: bool = False) -> Metrics:
         "disk": describe_disk(data),
         "load_before": os.getloadavg()[0],
     }
-
-
-def describe_processor() -> str:
-    """Return the model of the processor."""
-    model = re.search(r"model name\s+: (.+)", Path("/proc/cpuinfo").read_text())
-    return model[1] if model else platform.machine()
 
 
 def describe_disk(directory: Path) -> str:

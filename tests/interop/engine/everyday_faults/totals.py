@@ -15,8 +15,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from bench.results import describe_processor
 from tests.interop.engine.everyday_faults.scoring import TARGETS, Figures, missed_targets, total
+from tests.rigs.processor import describe_processor
 
 
 def summarize(search: Mapping[str, Any]) -> dict[str, Any]:
