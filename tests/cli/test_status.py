@@ -1,5 +1,7 @@
 """Tests for the text output of `unisono status`."""
 
+from typing import Any
+
 from tests.cli.view_status import health, healthy, incident, ring, troubled
 from tests.support.cases import in_one_test
 from unisono.cli.health import counters
@@ -67,19 +69,38 @@ def test_node_with_bad_links_to_all_blames_no_peer(
     assert state not in shown
 
 
-@in_one_test(("other_losses", "label"), [(0, "suspect"), (3, "LINKS")])
-def test_first_lossy_link_blames_its_peer_only_if_another_is_clean(
-    other_losses: int, label: str
-) -> None:
-    status = healthy(3)
-    transport = status["daemon"]["transport"]
-    transport["health"] = [health(2, "suspect", "lossy"), health(3)]
-    link = {"link": 0, "up": True, "latency_us": 200, "mtu": 1500, "losses": 6}
-    transport["peers"] = [
-        {"node": node, "links": [link | {"recent_losses": count}]}
-        for node, count in ((2, 6), (3, other_losses))
-    ]
-    assert lines(**status).keys() & {"suspect", "LINKS"} == {label}
+def with_bad_links(size: int, cause: str, *witnesses: int) -> Any:
+    """Return a status in which node 1 suspects node 2, to which `witnesses` have bad links too."""
+    status = healthy(size)
+    status["daemon"]["transport"]["health"][0] = health(2, "suspect", cause)
+    measured = {"loss_percent": 20} if cause == "lossy" else {"latency_us": 700_000}
+    for row in status["diagnosis"]["matrix"]:
+        for cell in row["links"]:
+            if row["node"] in (1, *witnesses) and cell["node"] == 2:
+                cell.update(measured)
+    return status
+
+
+@in_one_test(("cause", "text"), [("lossy", "lose too many packets"), ("slow", "are too slow")])
+def test_bad_link_blames_its_peer_only_if_a_third_node_confirms_it(cause: str, text: str) -> None:
+    stale = with_bad_links(3, cause, 3)
+    stale["diagnosis"]["matrix"][2]["age_ms"] = 30_000
+    without_reports = with_bad_links(3, cause, 3)
+    del without_reports["diagnosis"]
+    for status in (with_bad_links(3, cause), with_bad_links(5, cause), stale, without_reports):
+        shown = lines(**status)
+        assert shown["LINKS"] == f"this node's links to host2 {text}; either end may be at fault"
+        assert "suspect" not in shown
+    shown = lines(**with_bad_links(3, cause, 3))
+    assert shown["suspect"].startswith("host2 (node 2): it") and "LINKS" not in shown
+
+
+def test_bad_link_of_unknown_cause_hides_no_other_verdict() -> None:
+    status = with_bad_links(5, "lossy") | {"members": [1, 2, 3, 4]}
+    status["daemon"]["transport"]["health"][-1] = health(5, "excluded", "silent")
+    shown = lines(**status)
+    assert shown["LINKS"].startswith("this node's links to host2 lose")
+    assert shown["excluded"] == "host5 (node 5): it does not answer"
 
 
 def test_one_of_two_nodes_that_has_kept_quorum_names_the_other() -> None:

@@ -13,18 +13,15 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from unisono._os.command import printable
-from unisono.cli.health import Names, describe_isolation, format_duration
+from unisono.cli.health import Names, describe_isolation, format_duration, is_stale
 from unisono.engine.incidents import Kind
 
 if TYPE_CHECKING:
-    from unisono.engine.status import IncidentStatus, MatrixRow, RingChangeStatus, Status
+    from unisono.engine.status import IncidentStatus, RingChangeStatus, Status
 
 MERGE_SECONDS: Final = 10.0
 """Reports that begin within this time of each other can describe the same fault."""
 DURATIONS_LISTED_MAX: Final = 3
-STALE_MS: Final = 4_000
-STALE_MS_PER_NODE: Final = 100
-"""Together, the age from which a peer's report is stale. Larger clusters report less often."""
 LINK_KINDS: Final = frozenset(
     (Kind.NO_CONTACT, Kind.LINK_DOWN, Kind.ONE_WAY, Kind.LATENCY, Kind.LOSS, Kind.MTU)
 )
@@ -62,11 +59,6 @@ class Event:
             listed = ", then ".join(map(format_duration, lengths))
             extent = f"lasted {listed}" if max(lengths) >= 0.1 else ""
         return ", ".join(filter(None, (extent, f"{self.count} times" if self.count > 1 else "")))
-
-
-def is_stale(row: MatrixRow, status: Status) -> bool:
-    """Return True if the row's node has stopped answering the daemon's requests for reports."""
-    return row["age_ms"] > STALE_MS + STALE_MS_PER_NODE * len(status.get("nodes", ()))
 
 
 def read_events(status: Status, remembered: Iterable[IncidentStatus] = ()) -> list[Event]:

@@ -8,13 +8,14 @@ appear only as fingerprints.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Literal
 
 from unisono._os.command import printable
 
 if TYPE_CHECKING:
     from unisono.engine.status import (
         LinkStatus,
+        MatrixRow,
         PeerHealthStatus,
         PeerStatus,
         RejectionStatus,
@@ -24,7 +25,11 @@ if TYPE_CHECKING:
     )
 
 NAMES_LISTED_MAX: Final = 3
-SIMILAR_LOSS_FACTOR: Final = 5
+SIMILAR_FACTOR: Final = 5
+"""How many times less loss or delay another node may measure, and still confirm this node's."""
+STALE_MS: Final = 4_000
+STALE_MS_PER_NODE: Final = 100
+"""Together, the age from which a peer's report is stale. Larger clusters report less often."""
 CAUSES: Final = {
     "silent": "it does not answer",
     "one_way": "its packets get through in only one direction",
@@ -44,6 +49,10 @@ _LINK_FAULTS: Final = {
     "lossy": "lose too many packets",
 }
 """The causes that either end of a link may be responsible for."""
+_MEASUREMENTS: Final[Mapping[str, Literal["loss_percent", "latency_us"]]] = {
+    "lossy": "loss_percent",
+    "slow": "latency_us",
+}
 SECURE: Final = "ust"
 KNET: Final = "knet"
 _EXPLICIT_REASON: Final = "totem.transport"
@@ -121,27 +130,67 @@ def describe_isolation(status: Status) -> str:
 
     Its verdicts on those peers would then blame them for what may be its own fault.
     """
-    peers = status.get("daemon", {}).get("transport", {}).get("health", ())
-    running = [peer for peer in peers if peer["state"] != "absent"]
-    faulty = {
-        x["node"]: x["cause"] for x in running if is_unhealthy(x) and x["cause"] in _LINK_FAULTS
-    }
-    faulty = dict.fromkeys(_find_similar_losses(status, faulty), "lossy") | faulty
-    has_prevailed = status.get("quorate") and faulty.keys().isdisjoint(status.get("members", ()))
+    running = [peer for peer in _read_health(status) if peer["state"] != "absent"]
+    faulty = [peer for peer in running if is_unhealthy(peer) and peer["cause"] in _LINK_FAULTS]
+    members = status.get("members", ())
+    has_prevailed = status.get("quorate") and not any(peer["node"] in members for peer in faulty)
     if 2 * len(faulty) <= len(running) or has_prevailed:
         return ""
-    faults = " or ".join(text for cause, text in _LINK_FAULTS.items() if cause in faulty.values())
-    return f"this node's links to {Names(status).join(faulty)} {faults}; either end may be at fault"
+    return _describe_link_faults(status, faulty)
 
 
-def _find_similar_losses(status: Status, faulty: Mapping[int, str]) -> list[int]:
-    """Return the peers that lose about as many pings as one that was first to be called lossy."""
-    losses: dict[int, int] = {
-        peer["node"]: min((link.get("recent_losses", 0) for link in peer["links"]), default=0)
-        for peer in status.get("daemon", {}).get("transport", {}).get("peers", ())
+def describe_own_links(status: Status) -> str:
+    """Describe the faults of this node's links that it cannot attribute to one end, or ""."""
+    unconfirmed = [peer for peer in _read_health(status) if _is_unconfirmed(status, peer)]
+    return describe_isolation(status) or _describe_link_faults(status, unconfirmed)
+
+
+def list_faulty_peers(status: Status) -> list[PeerHealthStatus]:
+    """Return the unhealthy peers, except those whose trouble may be this node's own."""
+    # An excluded node's verdicts on the others have no effect, and an isolated one's may be wrong.
+    if describe_own_exclusion(status) or describe_isolation(status):
+        return []
+    unhealthy = filter(is_unhealthy, _read_health(status))
+    return [peer for peer in unhealthy if not _is_unconfirmed(status, peer)]
+
+
+def is_stale(row: MatrixRow, status: Status) -> bool:
+    """Return True if the row's node has stopped answering the daemon's requests for reports."""
+    return row["age_ms"] > STALE_MS + STALE_MS_PER_NODE * len(status.get("nodes", ()))
+
+
+def _read_health(status: Status) -> list[PeerHealthStatus]:
+    return status.get("daemon", {}).get("transport", {}).get("health", [])
+
+
+def _is_unconfirmed(status: Status, peer: PeerHealthStatus) -> bool:
+    """Return True if a peer is suspected of loss or delay that no third node measures too.
+
+    A round trip does not show which end is at fault. Nor does a clean link to another peer: a node
+    that loses packets itself finds one link lossy before the next, and would blame a healthy peer.
+    """
+    if peer["state"] != "suspect" or peer["cause"] not in _MEASUREMENTS:
+        return False
+    key, node = _MEASUREMENTS[peer["cause"]], peer["node"]
+    measured = {
+        row["node"]: min(
+            (cell[key] for cell in row["links"] if cell["node"] == node and cell["state"] == "up"),
+            default=0,
+        )
+        for row in (status["diagnosis"]["matrix"] if "diagnosis" in status else ())
+        if not is_stale(row, status)
     }
-    worst = max((losses.get(x, 0) for x, cause in faulty.items() if cause == "lossy"), default=0)
-    return [node for node, count in losses.items() if 0 < worst <= SIMILAR_LOSS_FACTOR * count]
+    own = measured.pop(status.get("node_id", 0), 0)
+    return not 0 < own <= SIMILAR_FACTOR * max(measured.values(), default=0)
+
+
+def _describe_link_faults(status: Status, peers: Collection[PeerHealthStatus]) -> str:
+    if not peers:
+        return ""
+    names = Names(status).join([peer["node"] for peer in peers])
+    causes = {peer["cause"] for peer in peers}
+    faults = " or ".join(text for cause, text in _LINK_FAULTS.items() if cause in causes)
+    return f"this node's links to {names} {faults}; either end may be at fault"
 
 
 # -- links, keys and rejected packets --------------------------------------------------------------

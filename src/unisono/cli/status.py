@@ -28,13 +28,13 @@ from unisono.cli.health import (
     Names,
     count_key_faults,
     describe_health,
-    describe_isolation,
     describe_level,
     describe_own_exclusion,
+    describe_own_links,
     describe_peers,
     describe_releases,
     describe_transport,
-    is_unhealthy,
+    list_faulty_peers,
     rates,
 )
 from unisono.cli.host_services import find_services
@@ -166,14 +166,12 @@ def _describe_absences(status: Status, names: Names) -> Iterator[tuple[str, str]
     missing = set(status.get("nodes", ())).difference(status.get("members", ()))
     if cause := describe_own_exclusion(status):
         yield "EXCLUDED", f"the other nodes have excluded this node: {cause}"
-    elif isolation := describe_isolation(status):
-        yield "LINKS", isolation
-    else:
-        for health in status.get("daemon", {}).get("transport", {}).get("health", ()):
-            if is_unhealthy(health):
-                missing.discard(health["node"])
-                parts = (names.full(health["node"]), describe_health(health))
-                yield health["state"], ": ".join(filter(None, parts))
+    elif links := describe_own_links(status):
+        yield "LINKS", links
+    for health in list_faulty_peers(status):
+        missing.discard(health["node"])
+        parts = (names.full(health["node"]), describe_health(health))
+        yield health["state"], ": ".join(filter(None, parts))
     if missing:
         yield "missing", ", ".join(map(names.full, sorted(missing)))
 

@@ -12,20 +12,21 @@ from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 from unisono._os.command import printable
 from unisono.cli.devices import list_device_faults
-from unisono.cli.events import Event, is_stale
+from unisono.cli.events import Event
 from unisono.cli.health import (
     Names,
     describe_health,
-    describe_isolation,
     describe_own_exclusion,
+    describe_own_links,
     format_rejection,
-    is_unhealthy,
+    is_stale,
+    list_faulty_peers,
     release_name,
 )
 from unisono.cli.watch.store_panel import StorePanel
 
 if TYPE_CHECKING:
-    from unisono.engine.status import GroupMember, MatrixCell, MatrixRow, Status
+    from unisono.engine.status import GroupMember, MatrixCell, MatrixRow, PeerHealthStatus, Status
 
 GROUPS_MAX: Final = 100
 """Maximum number of groups, and of processes per group, that the live views list."""
@@ -222,8 +223,9 @@ def _nodes(status: Status) -> Iterator[Node]:
     addresses = status.get("daemon", {}).get("nodelist", {})
     local_links = reports[local].links if local in reports else ()
     releases = {item["node"]: release_name(item) for item in status.get("releases", ())}
+    faulty = {health["node"]: health for health in list_faulty_peers(status)}
     for node in sorted({*status.get("nodes", ()), *status.get("members", ())}):
-        state, cause = _state(status, node)
+        state, cause = _state(status, node, faulty.get(node))
         yield Node(
             node_id=node,
             name=names.short(node),
@@ -237,19 +239,16 @@ def _nodes(status: Status) -> Iterator[Node]:
         )
 
 
-def _state(status: Status, node: int) -> tuple[str, str]:
-    """Return a node's state and the reason for it."""
+def _state(status: Status, node: int, health: PeerHealthStatus | None) -> tuple[str, str]:
+    """Return a node's state and the reason for it. `health` is given if the node is faulty."""
     own_exclusion = describe_own_exclusion(status)
     if node == status.get("node_id") and own_exclusion:
         return "excluded", own_exclusion
     is_member = node in status.get("members", ())
     transport = status.get("daemon", {}).get("transport", {})
-    # An excluded node's verdicts on the others have no effect, and an isolated one's may be wrong.
-    if not (own_exclusion or describe_isolation(status)):
-        for health in transport.get("health", ()):
-            if health["node"] == node and is_unhealthy(health):
-                is_outside = health["state"] == "suspect" and not is_member
-                return "not a member" if is_outside else health["state"], describe_health(health)
+    if health:
+        is_outside = health["state"] == "suspect" and not is_member
+        return "not a member" if is_outside else health["state"], describe_health(health)
     if is_member:
         return "member", ""
     for peer in transport.get("peers", ()):
@@ -263,8 +262,8 @@ def _warnings(status: Status) -> Iterator[str]:
     daemon = status.get("daemon", {})
     if cause := describe_own_exclusion(status):
         yield f"the other nodes have excluded this node: {cause}"
-    elif isolation := describe_isolation(status):
-        yield isolation
+    elif links := describe_own_links(status):
+        yield links
     yield from list_device_faults(status)
     if count := daemon.get("clients_lagging"):
         yield f"local clients that delay their groups by reading too slowly: {count}"
