@@ -8,6 +8,7 @@ from tests.cli.observed_cluster import EPOCH_NS, SYSTEMD, ObservedCluster
 from unisono._base.ids import SECOND, NodeId
 from unisono._base.log_events import Log, LogEvent
 from unisono.cli.doctor.ring_rules import examine
+from unisono.cli.health import list_faulty_peers
 from unisono.store.metrics import measure_status
 
 ALL = (1, 2, 3, 4, 5)
@@ -78,6 +79,21 @@ def test_leading_finding_names_node_and_cause(fault: str, transport: str, is_joi
     after = cluster.doctor().findings[0]
     assert (after.cause, after.nodes) == (FAULTS[fault], nodes)
     assert nodes == ALL or "node3 (node 3)" in after.text
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("fault", ["cut 3 out", "delay 3 700 out", "loss 3 0.2"])
+def test_no_node_blames_a_healthy_peer_while_a_fault_sets_in(fault: str) -> None:
+    cluster, blamed = formed("ust", nodes=3), set()
+    cluster.gray.wait(1.3)
+    cluster.gray.degrade(fault)
+    for _ in range(100):
+        cluster.gray.wait(0.05)
+        for node in (1, 3):
+            peers = list_faulty_peers(cluster.nodes[node].status())
+            # A pending admission is no fault, and holds for both sides.
+            blamed |= {peer["node"] for peer in peers if peer["cause"] != "joining"}
+    assert blamed == {3}
 
 
 @pytest.mark.long

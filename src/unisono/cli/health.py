@@ -164,14 +164,17 @@ def _read_health(status: Status) -> list[PeerHealthStatus]:
 
 
 def _is_unconfirmed(status: Status, peer: PeerHealthStatus) -> bool:
-    """Return True if a peer is suspected of loss or delay that no third node measures too.
+    """Return True if only this node's own link speaks against a member.
 
     A round trip does not show which end is at fault. Nor does a clean link to another peer: a node
-    that loses packets itself finds one link lossy before the next, and would blame a healthy peer.
+    with a fault of its own finds one link bad before the next, and would blame a healthy peer.
     """
-    if peer["state"] != "suspect" or peer["cause"] not in _MEASUREMENTS:
+    node, cause = peer["node"], peer["cause"]
+    is_suspect = peer["state"] == "suspect" and node in status.get("members", ())
+    if not (is_suspect and cause in _LINK_FAULTS):
         return False
-    key, node = _MEASUREMENTS[peer["cause"]], peer["node"]
+    if (key := _MEASUREMENTS.get(cause)) is None:
+        return True  # until the ring excludes one end
     measured = {
         row["node"]: min(
             (cell[key] for cell in row["links"] if cell["node"] == node and cell["state"] == "up"),
