@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
 from datetime import timedelta
-from typing import Any, Final, Literal, Self, TypeVar, TypeVarTuple, overload
+from typing import Any, Final, Literal, Self, TypeVar, TypeVarTuple, cast, overload
 
 from unisono._base.errors import Conflict, JobGone, PermissionDenied, UsageError
 from unisono._base.text import show_value
@@ -271,12 +271,11 @@ class Transaction:
         )
         for kind, name, command, _ in steps:
             result = next(by_name[name])
-            if not isinstance(result, int):
-                self.enqueued.append(Enqueued(*result))
-            elif kind == DictCalls.kind:
-                self.revisions[name.decode()] = result
+            if kind == DictCalls.kind:
+                self.revisions[name.decode()] = cast("int", result)
             elif command != QueueCalls.discard.name:
-                self.enqueued.append(Enqueued(result, True))
+                job_id, is_new = (result, True) if isinstance(result, int) else result
+                self.enqueued.append(Enqueued(job_id, is_new))
 
     async def _check_level(self) -> None:
         """Explain the refusal of a cluster that takes the transaction for an unknown object."""
