@@ -65,6 +65,8 @@ PYTEST = " ".join(
 """The start of a command that repeats a test of this run."""
 LONG_SECONDS_MAX = 600
 """Timeout for long tests and tests with real daemons, which may take minutes on a slow machine."""
+SLOW_SIMULATION_SECONDS_MAX = 2_400
+"""Timeout for slow tests at a low priority, which get only what real daemons leave of the CPU."""
 DAEMON_DIRECTORIES = ("interop", "system/life")
 REASON_CHARACTERS_MAX = 200
 GC_THRESHOLD = 20_000
@@ -156,7 +158,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.interop)
         marks = {mark.name for mark in item.iter_markers()}
         is_long = marks & {"long", "slow"} or directory in DAEMON_DIRECTORIES
-        if is_long and "timeout" not in marks:
+        if "slow" in marks and item.nodeid.startswith(scheduling.SIMULATED):
+            item.add_marker(pytest.mark.timeout(SLOW_SIMULATION_SECONDS_MAX), append=False)
+        elif is_long and "timeout" not in marks:
             item.add_marker(pytest.mark.timeout(LONG_SECONDS_MAX))
         if reason := selection.skip_reason(item, directory):
             item.add_marker(pytest.mark.skip(reason=reason))

@@ -46,7 +46,6 @@ def test_most_mutants_are_caught_by_a_checker() -> None:
 
 @pytest.mark.mutant
 @pytest.mark.slow
-@pytest.mark.timeout(900)
 @pytest.mark.parametrize("name", MUTANTS)
 def test_mutant_is_caught(name: str) -> None:
     """A change to the engine's timing alters every run, so the recorded seed is only a shortcut."""

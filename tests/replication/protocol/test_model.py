@@ -7,8 +7,6 @@ import pytest
 from model.catalogue import CHECKS, REACHABILITY, Bounds, Check
 from model.verifier import Verifier, VerifierError, find_missing_tools, read_constants, read_verdict
 
-LARGE = [pytest.mark.slow, pytest.mark.timeout(900)]
-
 
 @pytest.fixture(scope="module")
 def verifier(tmp_path_factory: pytest.TempPathFactory) -> Verifier:
@@ -17,13 +15,8 @@ def verifier(tmp_path_factory: pytest.TempPathFactory) -> Verifier:
     return Verifier(tmp_path_factory.mktemp("model"))
 
 
-@pytest.mark.parametrize(
-    "check",
-    [
-        pytest.param(check, id=name, marks=LARGE if check.is_large else pytest.mark.slow)
-        for name, check in CHECKS.items()
-    ],
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("check", CHECKS.values(), ids=list(CHECKS))
 def test_verdict(
     verifier: Verifier, check: Check, record_property: Callable[[str, object], None]
 ) -> None:

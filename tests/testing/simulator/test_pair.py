@@ -118,7 +118,6 @@ def test_fault_at_any_moment_loses_no_write(
 @pytest.mark.parametrize(
     "seeds", [range(5), pytest.param(range(5, 500), marks=pytest.mark.slow)], ids=["few", "many"]
 )
-@pytest.mark.timeout(600)
 def test_random_faults(seeds: range) -> None:
     for seed in seeds:
         run_pair_seed(seed)

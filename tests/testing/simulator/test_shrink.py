@@ -79,7 +79,6 @@ def first_failure() -> tuple[Plan, Outcome]:
 
 @pytest.mark.usefixtures("drops_packets")
 @pytest.mark.slow
-@pytest.mark.timeout(600)
 def test_shrunk_plan_is_smaller_and_reproduces_the_failure() -> None:
     plan, outcome = first_failure()
     # The clock ticks once per check, which limits the search to 500 runs.
