@@ -3,8 +3,8 @@
 #   make demo           kill a node of the cluster engine, then the primary of the store, and check the results
 #   make check          check formatting, lint, types, layering, spelling and conventions (under a minute)
 #   make test           run the quick tests, which need neither root nor external programs (three minutes)
-#   make test-all       run the rest of CI's tests: root, interoperability, browser and long (ten minutes)
-#   make release-check  run the slow tests in tests/release, and the quick tests with other versions (root, an hour)
+#   make test-all       run the rest of CI's tests: root, interoperability, browser and long (twelve minutes)
+#   make release-check  run the slow tests in tests/release, and the quick tests with other versions (root, 100 minutes)
 #   make fuzz           run every generator with fresh seeds until Ctrl-C, or for MINUTES; ONLY=store selects some
 #   make coverage       run `test` and `test-all` with branch coverage, and report it for each package
 #   make mutants        inject each known bug and find a seed for which a checker detects it
@@ -62,7 +62,7 @@ test:
 
 # Most of these tests wait for daemons. tests/support/scheduling.py explains the number of workers.
 test-all: setup
-	@echo 'about ten minutes on two idle cores; failures are reported immediately'
+	@echo 'about twelve minutes on two idle cores; failures are reported immediately'
 	@$(PYTEST) -n $$((4 * $(WORKERS))) -m "(root or interop or long) and not slow" $(PYTEST_ARGS)
 
 release-check: setup
