@@ -123,7 +123,6 @@ def test_clm_1_2_6_node_lookup_by_id(one: Node) -> None:
     assert sa.saClmClusterTrackStop(clm) == Error.NOT_EXIST
 
 
-@pytest.mark.slow
 def test_clm_3_4_trackers_receive_each_view_once(one: Node, world: ScenarioCluster) -> None:
     clm, other = one.start("Clm", TRACK), one.start("Clm", TRACK)
     assert sa.saClmClusterTrack(clm, Track.CHANGES) == (Error.OK, None)
@@ -304,7 +303,6 @@ def test_ckpt_9_collocated_checkpoint_needs_active_replica(
     assert sa.saCkptCheckpointRead(here, [(b"a",)])[0] == Error.OK
 
 
-@pytest.mark.slow
 def test_ckpt_12_node_restart_during_writes_loses_nothing(
     one: Node, two: Node, world: ScenarioCluster
 ) -> None:

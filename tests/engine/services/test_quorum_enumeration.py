@@ -184,7 +184,7 @@ def test_no_split_brain_in_any_state_of_three_nodes(
 @pytest.mark.long
 @pytest.mark.parametrize(
     "breaker",
-    [BREAKERS[0], *(pytest.param(item, marks=pytest.mark.slow) for item in BREAKERS[1:])],
+    [*BREAKERS[:2], *(pytest.param(item, marks=pytest.mark.slow) for item in BREAKERS[2:])],
     ids=["none", "lowest", "highest", "list"],
 )
 def test_no_split_brain_with_any_options_on_three_nodes(

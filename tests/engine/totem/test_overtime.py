@@ -171,7 +171,6 @@ def test_slow_node_steps_down_before_the_others_move_on(
     assert lab.losers == {slow}
 
 
-@pytest.mark.slow
 @each_transport
 @pytest.mark.parametrize("delay_ms", [200, 300])
 def test_majority_on_slow_links_keeps_quorum(transport: str, delay_ms: int) -> None:

@@ -180,7 +180,6 @@ def test_fence_agent_keeps_a_host_without_the_hook_cleared_while_it_is_off() -> 
     play(script, kind=ModelCluster)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_request", [False, True])
 def test_host_fenced_with_a_message_in_flight_is_confirmed(is_request: bool) -> None:
     """The message commits only in the next view, which starts well after the fencing."""

@@ -160,7 +160,7 @@ def test_default_lease_follows_the_ring_timeouts() -> None:
     assert not check_fault(1, lambda cluster: cluster.pause(3), _settings=slow)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_healthy_holder_survives_a_second_failure_while_the_ring_forms() -> None:
     def pause_two(cluster: Cluster) -> None:
         cluster.pause(4)

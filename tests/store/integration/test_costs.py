@@ -202,7 +202,6 @@ def test_write_takes_one_round_trip(lab: MeteredCluster, pause: float) -> None:
     lab.run(main, RTT)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("pause", [0, 0.047], ids=["back to back", "out of step"])
 def test_request_takes_two_round_trips_beside_busy_clients(
     lab: MeteredCluster, pause: float

@@ -170,7 +170,7 @@ MUTANTS = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_five_members_keep_committing_on_full_volumes() -> None:
     """The volumes fill up after idle backups have taken checkpoints far behind their logs."""
     run_random_faults(878439508, rounds=6)

@@ -173,7 +173,7 @@ def test_link_makes_room_for_a_view_change_when_its_line_slows_down(tmp_path: Pa
     play(Scenario("view change", 500_000, seed=827936067), tmp_path)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_transfer_waits_until_the_slow_line_has_drained(tmp_path: Path) -> None:
     play(Scenario("overrun", size=5, seed=3), tmp_path)
 

@@ -93,17 +93,8 @@ def test_small_cluster_violates_no_property_on_each_stack(stack: str) -> None:
     assert outcome.counts["Crashed"]
 
 
-SLOW_SEEDS = ("147 ", "499 ", "918722011 ", "468993269 ")
-
-
 @pytest.mark.long
-@pytest.mark.parametrize(
-    "line",
-    [
-        pytest.param(line, marks=pytest.mark.slow) if line.startswith(SLOW_SEEDS) else line
-        for line in REGRESSIONS
-    ],
-)
+@pytest.mark.parametrize("line", REGRESSIONS)
 def test_regression_seed_passes(line: str) -> None:
     seed, profile, stack, nodes, what = line.split(maxsplit=4)
     outcome = run_seed(Request(int(seed), int(nodes), stack.strip("-"), profile.strip("-")))

@@ -184,7 +184,7 @@ def test_is_harmless_classifies_attacks() -> None:
     assert not is_harmless(Fault(0, "add_loss_filter", ("group", 0, 0, 1.0)))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_harmless_attacks_do_not_change_the_view_sequence() -> None:
     plan = draw_plan(Request(7, stack=SECURE, profile="secure_attacks"))
     assert plan.faults

@@ -210,7 +210,7 @@ def test_ring_that_needs_a_lossy_node_does_not_stall(transport: str) -> None:
     assert seen(cluster).longest_gap_ns < 1_200 * MS
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_tolerated_broken_pair_does_not_shield_a_sick_node() -> None:
     cluster = formed(5)
     play(cluster, "cut 1 peers=3", 2, "stutter 5 200 250", 4)
@@ -231,7 +231,7 @@ def crash_beside_a_lossy_node(seed: int) -> None:
     assert (seen(cluster).members, seen(cluster, 3).quorum_losses) == ((1, 2, 3, 4), 0)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_crash_of_another_node_is_not_held_against_a_lossy_one() -> None:
     crash_beside_a_lossy_node(2)
 
@@ -247,7 +247,7 @@ def test_ring_forms_in_time_beside_a_lossy_node_with_any_seed() -> None:
     )
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("fault", ["crash 3", "cut 3"])
 def test_mild_loss_does_not_keep_a_returning_node_out(fault: str) -> None:
     cluster = formed(3, TOLERANT)
@@ -255,7 +255,7 @@ def test_mild_loss_does_not_keep_a_returning_node_out(fault: str) -> None:
     assert seen(cluster).members == (1, 2, 3)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("deployment", [FAST, TOLERANT])
 def test_node_returns_promptly_after_each_outage(deployment: Deployment) -> None:
     cluster = formed(3, deployment)
@@ -279,7 +279,7 @@ def test_broken_pair_costs_a_node_only_when_the_ring_stalls(deployment: Deployme
     assert (seen(cluster).members, seen(cluster).quorum_losses) == ((1, 2, 4), 0)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("token_ms", [1_000, 3_000])
 def test_one_short_outage_excludes_no_one(token_ms: int) -> None:
     """An outage that costs only five or six pings is hard to tell from the start of heavy loss."""
@@ -356,7 +356,7 @@ def test_fragments_merge_without_a_consensus_timeout(steps: tuple[str | float, .
     assert {seen(cluster, node).members for node in cluster.nodes} == {(1, 2, 3, 4, 5)}
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_one_of_two_excluded_nodes_saves_the_quorum() -> None:
     cluster = formed(5)
     play(cluster, "stutter 4 200 250", "stutter 5 200 250", 4, "cut 1", 3)
@@ -403,7 +403,7 @@ def test_reboot_clears_the_record(deployment: Deployment) -> None:
     assert seen(cluster).members == (1, 2, 3)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_node_that_answers_only_pings_stops_disturbing_the_ring(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
