@@ -91,8 +91,7 @@ def test_no_node_blames_a_healthy_peer_while_a_fault_sets_in(fault: str) -> None
         cluster.gray.wait(0.05)
         for node in (1, 3):
             peers = list_faulty_peers(cluster.nodes[node].status())
-            # A pending admission is no fault, and holds for both sides.
-            blamed |= {peer["node"] for peer in peers if peer["cause"] != "joining"}
+            blamed |= {peer["node"] for peer in peers}
     assert blamed == {3}
 
 

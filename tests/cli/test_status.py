@@ -109,6 +109,14 @@ def test_one_of_two_nodes_that_has_kept_quorum_names_the_other() -> None:
     assert lines(**status)["excluded"] == "host2 (node 2): it does not answer"
 
 
+def test_peer_that_is_being_admitted_is_not_called_excluded() -> None:
+    status = healthy(4) | {"members": [1, 2]}
+    status["daemon"]["transport"]["health"][1] = health(3, "excluded", "joining")
+    shown = lines(**status)
+    assert (shown["joining"], shown["missing"]) == ("host3 (node 3)", "host4 (node 4)")
+    assert "excluded" not in shown
+
+
 def test_excluded_node_is_told_why() -> None:
     shown = lines(**healthy(transport={"excluded_because": "narrow"}))
     assert shown["EXCLUDED"].endswith("this node: its path MTU is too small")

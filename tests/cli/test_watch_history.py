@@ -199,6 +199,12 @@ def test_stale_and_missing_reports_are_distinguished() -> None:
     assert (current.stale_seconds, missing, stale.stale_seconds) == (None, None, 30)
 
 
+def test_peer_that_is_being_admitted_is_not_called_excluded() -> None:
+    transport = {"health": [health(2, "excluded", "joining")]}
+    peer = summarize_status(healthy(2, transport=transport) | {"members": [1]}).nodes[1]
+    assert (peer.state, peer.cause) == ("not a member", "its admission is under way")
+
+
 def test_excluded_node_does_not_blame_its_peers() -> None:
     transport = {"excluded_because": "lossy", "health": [health(2, "excluded", "lossy")]}
     daemon = summarize_status(healthy(2, transport=transport) | {"members": [1]})

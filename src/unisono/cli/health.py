@@ -30,6 +30,7 @@ SIMILAR_FACTOR: Final = 5
 STALE_MS: Final = 4_000
 STALE_MS_PER_NODE: Final = 100
 """Together, the age from which a peer's report is stale. Larger clusters report less often."""
+JOINING: Final = "joining"
 CAUSES: Final = {
     "silent": "it does not answer",
     "one_way": "its packets get through in only one direction",
@@ -38,7 +39,7 @@ CAUSES: Final = {
     "slow": "its round-trip time is too long",
     "lossy": "it loses too many packets",
     "stuttering": "it pauses repeatedly",
-    "joining": "its admission is under way",
+    JOINING: "its admission is under way",
 }
 _LINK_FAULTS: Final = {
     "": "have just gone quiet",  # the peer is suspect, and there is no verdict yet
@@ -109,7 +110,7 @@ def describe_cause(cause: str) -> str:
 
 def is_unhealthy(health: PeerHealthStatus) -> bool:
     """Return True if a running peer has a fault, also in a state that only another release has."""
-    return health["state"] not in ("healthy", "absent")
+    return health["state"] not in ("healthy", "absent") and health["cause"] != JOINING
 
 
 def describe_health(health: PeerHealthStatus) -> str:
@@ -152,6 +153,12 @@ def list_faulty_peers(status: Status) -> list[PeerHealthStatus]:
         return []
     unhealthy = filter(is_unhealthy, _read_health(status))
     return [peer for peer in unhealthy if not _is_unconfirmed(status, peer)]
+
+
+def list_joining_peers(status: Status) -> list[int]:
+    """Return the peers without a known fault that are about to enter this node's ring."""
+    joining = (peer["node"] for peer in _read_health(status) if peer["cause"] == JOINING)
+    return [node for node in joining if node not in status.get("members", ())]
 
 
 def is_stale(row: MatrixRow, status: Status) -> bool:

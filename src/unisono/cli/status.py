@@ -35,6 +35,7 @@ from unisono.cli.health import (
     describe_releases,
     describe_transport,
     list_faulty_peers,
+    list_joining_peers,
     rates,
 )
 from unisono.cli.host_services import find_services
@@ -172,6 +173,9 @@ def _describe_absences(status: Status, names: Names) -> Iterator[tuple[str, str]
         missing.discard(health["node"])
         parts = (names.full(health["node"]), describe_health(health))
         yield health["state"], ": ".join(filter(None, parts))
+    if joining := list_joining_peers(status):
+        missing.difference_update(joining)
+        yield "joining", ", ".join(map(names.full, joining))
     if missing:
         yield "missing", ", ".join(map(names.full, sorted(missing)))
 

@@ -14,13 +14,16 @@ from unisono._os.command import printable
 from unisono.cli.devices import list_device_faults
 from unisono.cli.events import Event
 from unisono.cli.health import (
+    JOINING,
     Names,
+    describe_cause,
     describe_health,
     describe_own_exclusion,
     describe_own_links,
     format_rejection,
     is_stale,
     list_faulty_peers,
+    list_joining_peers,
     release_name,
 )
 from unisono.cli.watch.store_panel import StorePanel
@@ -251,6 +254,8 @@ def _state(status: Status, node: int, health: PeerHealthStatus | None) -> tuple[
         return "not a member" if is_outside else health["state"], describe_health(health)
     if is_member:
         return "member", ""
+    if node in list_joining_peers(status):
+        return "not a member", describe_cause(JOINING)
     for peer in transport.get("peers", ()):
         if peer["node"] == node and not any(link["up"] for link in peer["links"]):
             return "not a member", "its daemon has exited" if peer.get("gone") else "no connection"
