@@ -108,8 +108,15 @@ def _add_toctrees(_app: Any, name: str, source: list[str]) -> None:
             source[0] += "\n".join(["\n```{toctree}", *options, "", *entries, "```\n"])
 
 
+def _download_outside_pages(_app: Any, name: str, source: list[str]) -> None:
+    """Offer the repository's other Markdown files as downloads, since they are not pages."""
+    root = re.escape("../" * len(Path(name).parts))
+    source[0] = re.sub(rf"\]\(({root}[\w/]+\.md)\)", r"](path:\1)", source[0])
+
+
 def setup(app: Any) -> None:
     """Register the hooks above with Sphinx."""
     app.connect("autodoc-process-signature", _hide_private_keyword)
     app.connect("doctree-read", _qualify_types)
     app.connect("source-read", _add_toctrees)
+    app.connect("source-read", _download_outside_pages)
