@@ -13,7 +13,7 @@ from tests.rigs import debian
 FILES: Final = Path(__file__).parent / "files"
 PACKAGES: Final = (
     *debian.CLUSTER, "fence-agents-sbd", "gfs2-utils", "kmod", "linux-image-amd64", "psmisc",
-    "resource-agents", "tiny-initramfs", "udev",
+    "lvm2-lockd", "ocfs2-tools", "resource-agents", "tiny-initramfs", "udev",
     "libvirt-clients", "libvirt-daemon-system", "python3-libvirt", "qemu-system-x86",
 )  # fmt: skip
 _ASSEMBLE: Final = """
