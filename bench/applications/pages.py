@@ -2,22 +2,27 @@
 
 import json
 import re
-from collections.abc import Iterable
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
 from bench.applications import report
-from bench.breadth import report as breadth
+from bench.breadth import tables
 from bench.results import RESULTS, ROOT
 
 PAGE: Final = ROOT / "docs/explanation/performance.md"
 CELERY_PAGE: Final = ROOT / "docs/how-to/celery.md"
+FEATURES_PAGE: Final = ROOT / "bench/features.md"
 README: Final = ROOT / "README.md"
-_BLOCK: Final = re.compile(r"(?s)(<!-- bench\.\w+: ([\w-]+) -->\n).*?(<!-- end -->)")
+_BLOCK: Final = re.compile(r"(?s)(<!-- bench\.(\w+): ([\w-]+) -->\n).*?(<!-- end -->)")
 _MISSING: Final = "Not measured yet.\n"
 
 
-def read_published(file: Path = RESULTS, benchmark: str = "applications") -> dict[str, Any]:
+def read_published(
+    file: Path = RESULTS,
+    benchmark: str = "applications",
+    is_wanted: Callable[[str, Any], bool] = lambda _table, _figures: True,
+) -> dict[str, Any]:
     """Return the latest record of each table of a benchmark that was measured with `--write-docs`.
 
     Records without `rounds` hold only medians, from which no paired ratio can be computed.
@@ -26,7 +31,8 @@ def read_published(file: Path = RESULTS, benchmark: str = "applications") -> dic
         table: record
         for record in map(json.loads, file.read_text().splitlines())
         if record.get("published") and "rounds" in record
-        for table in record.get(benchmark, ())
+        for table, figures in record.get(benchmark, {}).items()
+        if is_wanted(table, figures)
     }
 
 
@@ -45,36 +51,45 @@ def describe_machine(record: dict[str, Any]) -> str:
     return f"{record['processors']} cores ({record['processor']}){disk}.\nVersions: {versions}"
 
 
-def render_breadth(records: dict[str, Any]) -> dict[str, str]:
-    """Return the blocks that show rows of `bench.breadth`."""
-    rows = {name: record["breadth"][name] for name, record in records.items()}
+def render_breadth(file: Path = RESULTS) -> dict[str, str]:
+    """Return the blocks that show rows of `bench.breadth`.
 
-    def list_machines(names: Iterable[str]) -> str:
-        return "".join(sorted({f"\nMeasured on {describe_machine(records[x])}.\n" for x in names}))
-
-    compared = sum(map(breadth.has_peer, rows.values()))
-    scope = f"\nThese are the worst of {compared} rows that were measured beside a peer.\n"
-    blocks = {"worst": breadth.worst_rows(rows) + scope + list_machines(rows)}
-    blocks["large"] = breadth.large_sizes(rows) + list_machines(rows.keys() & breadth.LARGE_ROWS)
-    for name in rows.keys() & {"celery-groups"}:
-        blocks[name] = f"{breadth.by_size(rows[name])}\n{describe_run(records[name])}"
-    return blocks if rows else {}
+    A row can have two records: the latest beside a peer, and the latest with two sizes.
+    """
+    compared = read_published(file, "breadth", lambda *row: any(tables.list_pairs(*row)))
+    grown = read_published(file, "breadth", lambda _, runs: len(runs) > 1)
+    rows, large = ({x: each[x]["breadth"][x] for x in each} for each in (compared, grown))
+    scope = f"\nThese are the worst of {len(rows)} rows that were measured beside a peer.\n"
+    blocks = {
+        "worst": tables.worst_rows(rows) + scope,
+        "features": tables.all_rows(rows, compared),
+        "large": tables.large_sizes(large, grown),
+    }
+    for name, runs in rows.items():
+        table = tables.by_size(runs) if name == "celery-groups" else tables.all_steps(name, runs)
+        blocks[name] = f"{table}\n{describe_run(compared[name])}"
+    return blocks
 
 
 def render_files(records: dict[str, Any]) -> dict[Path, str]:
     """Return what each file contains once it shows `records` and the other benchmarks."""
-    tables = {table: record["applications"][table] for table, record in records.items()}
-    blocks = {table: report.comparison(results) for table, results in tables.items()}
+    results = {table: record["applications"][table] for table, record in records.items()}
+    blocks = {table: report.comparison(each) for table, each in results.items()}
     blocks["run"] = "\n".join(sorted({describe_run(record) for record in records.values()}))
-    blocks["summary"] = report.summary(tables)
+    blocks["summary"] = report.summary(results)
     for table, record in read_published(RESULTS, "queues").items():
         blocks[table] = f"{report.comparison(record['queues'][table])}\n{describe_run(record)}"
-    blocks |= render_breadth(read_published(RESULTS, "breadth"))
+    breadth = render_breadth()
 
     def fill(match: re.Match[str]) -> str:
-        return f"{match[1]}\n{blocks.get(match[2]) or _MISSING}\n{match[3]}"
+        start, benchmark, name, end = match.groups()
+        block = (breadth if benchmark == "breadth" else blocks).get(name)
+        return f"{start}\n{block or _MISSING}\n{end}"
 
-    return {path: _BLOCK.sub(fill, path.read_text()) for path in (PAGE, CELERY_PAGE, README)}
+    return {
+        path: _BLOCK.sub(fill, path.read_text())
+        for path in (PAGE, CELERY_PAGE, FEATURES_PAGE, README)
+    }
 
 
 def write() -> None:

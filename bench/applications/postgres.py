@@ -5,6 +5,7 @@ import pwd
 import secrets
 import shutil
 import signal
+import subprocess
 from contextlib import ExitStack
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -44,8 +45,9 @@ def start(stack: ExitStack, parent: Path, *, tls: bool) -> tuple[list[Process], 
             return process.wait() == 0
 
     def create(program: str, port: int, *arguments: object) -> None:
-        if not succeeds(program, f"--pgdata={port}", f"--username={USER}", *arguments):
+        if not succeeds(program, f"--pgdata={port}", f"--username={USER}", "--no-sync", *arguments):
             raise SystemExit(f"bench: {program} failed:\n{log.read_text()}")
+        subprocess.run(["sync", "--file-system", directory], check=True)  # faster than each file
 
     def serve(port: int, *settings: str) -> Process:
         command = programs / "postgres", "-D", port, "-p", port, "-k", directory, "-h", "127.0.0.1"

@@ -23,11 +23,13 @@ from bench.breadth import report, rows
 from bench.breadth.lab import BIN, ROWS, part_command
 from bench.breadth.probe import TRACE_VARIABLE
 from bench.breadth.report import Results
+from bench.breadth.titles import TITLES
 from bench.pairs import alternate
 from bench.results import ROOT, run_metadata, save
 from tests.rigs.processes.downloads import DOWNLOADS
 
-PEERS: Final = ("redis", "corosync", "fence_virt", "redis0", "etcd", "none")
+PEERS: Final = ("redis", "etcd", "postgres", "corosync", "fence_virt", "pysyncobj", "store")
+"""The peers that run by default."""
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -36,7 +38,7 @@ def parse_arguments() -> argparse.Namespace:
     add("rows", nargs="*", metavar="ROW", help="names or patterns; without any, list the rows")
     add("--sizes", type=int, nargs="+", help="replace the rows' own sizes")
     add("--rounds", type=int, default=1, help="each one starts new servers")
-    add("--peers", nargs="+", choices=PEERS, default=PEERS[:3], help="default: the first three")
+    add("--peers", nargs="+", choices=[*PEERS, "redis0", "none"], default=PEERS)
     add("--beside", metavar="COMMIT", help="add the Unisono of a commit as a peer")
     add("--trace", action="store_true", help="show what a member did in its longest pause")
     add("--json", type=Path, metavar="FILE", help="append the figures of every round")
@@ -54,7 +56,8 @@ def run_row(name: str, size: int, source: Path, options: argparse.Namespace) -> 
     """Run a row in a new process, with the package `unisono` from `source`."""
     variables = {"PYTHONPATH": f"{source}:{ROOT}", "PATH": f"{BIN}:{os.environ['PATH']}"}
     variables |= {"PYTHONDONTWRITEBYTECODE": "", TRACE_VARIABLE: "1" * options.trace}
-    command = part_command(ROWS[name][0], [size], options.peers, options.programs.resolve(), {})
+    peers = options.peers if source == ROOT / "src" else ()
+    command = part_command(ROWS[name][0], [size], peers, options.programs.resolve(), {})
     with subprocess.Popen(command, stdout=subprocess.PIPE, env=os.environ | variables) as process:
         try:
             output = process.communicate()[0]
@@ -89,7 +92,7 @@ def main() -> None:
     options = parse_arguments()
     if not options.rows:
         for name, (_, sizes) in ROWS.items():
-            print(f"{name:<24}{' '.join(map(str, sizes))}")
+            print(f"{name:<24}{TITLES[name].text}: {TITLES[name].format_size(*sizes)}")
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with TemporaryDirectory() as directory:
         sources = {"unisono": ROOT / "src"}
@@ -104,7 +107,7 @@ def main() -> None:
             if options.json:
                 save(record, options.json)
             if options.write_docs:
-                save(record | {"versions": find_versions(options.programs, "Redis", "Corosync")})
+                save(record | {"versions": find_versions(options.programs)})
                 pages.write()
 
 

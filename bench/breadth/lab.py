@@ -10,14 +10,16 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, AsyncExitStack, ExitStack, contextmanager
 from functools import cached_property
+from importlib import import_module
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final, TypeVar
 
 import unisono
-from bench.applications.systems import Launcher, client_libraries, is_listening
+from bench.applications import postgres
+from bench.applications.systems import CLIENT_LIBRARIES, Launcher, client_libraries, is_listening
 from bench.breadth.data import VALUE, batches, key
-from bench.breadth.peers import Etcd, Redis
+from bench.breadth.peers import Etcd, Postgres, Redis
 from bench.breadth.probe import SECONDS_MIN, TRACE_VARIABLE
 from bench.breadth.report import Results
 from tests.rigs.processes.downloads import find_redis, unpack
@@ -63,9 +65,11 @@ async def each_of(function: Callable[[Any], Awaitable[object]], items: Iterable[
 
 
 def tree_cpu_seconds(pid: int) -> float:
-    """Return the CPU time of a process and of its living descendants, or 0 if it has gone."""
+    """Return the CPU time of a process and of its descendants, or 0 if it has gone."""
     try:
-        return cpu_seconds(pid) + sum(map(tree_cpu_seconds, list_children(pid)))
+        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+        ended = sum(map(int, fields[13:15])) / os.sysconf("SC_CLK_TCK")  # cutime and cstime
+        return cpu_seconds(pid) + ended + sum(map(tree_cpu_seconds, list_children(pid)))
     except OSError:
         return 0.0
 
@@ -306,6 +310,17 @@ class Lab(ExitStack):
         self.pids["etcd"] = [each.pid for each in servers.processes]
         port, tool = servers.addresses[0], unpack("etcdctl", "etcd-client", directory=self.programs)
         return Etcd(port, (str(tool), f"--endpoints=127.0.0.1:{port}", "--command-timeout=120s"))
+
+    @cached_property
+    def postgres(self) -> Postgres | None:
+        """A primary that waits for one of two standbys, if PostgreSQL is among the peers."""
+        if "postgres" not in self.peers:
+            return None
+        servers, address = postgres.start(self, self.dir.parent, tls=False)
+        self.pids["postgres"] = [each.pid for each in servers]
+        self.import_from(CLIENT_LIBRARIES)
+        connection = import_module("psycopg").connect(address, autocommit=True)
+        return Postgres(address, self.enter_context(connection))
 
 
 def part_command(

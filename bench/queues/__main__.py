@@ -55,7 +55,9 @@ START_SECONDS: Final = 0.1
 class Workers:
     """The processes of one library. They work only while they are being measured."""
 
-    def __init__(self, stack: ExitStack, library: str, servers: Servers) -> None:
+    def __init__(
+        self, stack: ExitStack, library: str, servers: Servers, count: int = WORKERS
+    ) -> None:
         counts = stack.enter_context(NamedTemporaryFile(dir="/dev/shm"))  # noqa: SIM115  # the stack closes it
         counts.truncate(8 * WORKERS)
         self._counts, self._library = map_counts(Path(counts.name)), library
@@ -63,7 +65,7 @@ class Workers:
         self._processes, self._next_job = [], 0
         variables = {"PYTHONPATH": f"{servers.library}:{ROOT}", "PYTHONDONTWRITEBYTECODE": ""}
         address = ",".join(map(str, servers.addresses))
-        for number in range(WORKERS):
+        for number in range(count):
             command = sys.executable, "-Wignore", "-m", "bench.queues.worker", library, address
             pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
             program = running(*command, counts.name, number, variables=variables, **pipes)
@@ -92,7 +94,8 @@ class Workers:
         prefetches = self._library in ("Dramatiq", "PrefetchingUnisono")
         least = PREFETCHES_MIN * PREFETCH * workers * prefetches
         jobs = self._allot(max(FIRST_JOBS, least, round(self._rates.get(workers, 0) * seconds)))
-        call(self._processes, [["put", jobs[n], jobs.stop, WORKERS] for n in range(WORKERS)])
+        count = len(self._processes)
+        call(self._processes, [["put", jobs[n], jobs.stop, count] for n in range(count)])
         call(self._processes[:workers], [["start"]] * workers)
         times = sorted(handled_at for _, handled_at in self._finish(workers, jobs))
         steady = times[len(times) // 10 : -len(times) // 10]  # without the start and the stragglers

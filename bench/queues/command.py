@@ -38,12 +38,14 @@ async def fill(url: str, count: int) -> None:
             await asyncio.gather(*(jobs.put(make_job(number)) for number in numbers))
 
 
-def measure_rate(url: str, form: str, count: int, *, is_command: bool) -> float:
+def measure_rate(
+    url: str, form: str, count: int, workers: int = WORKERS, *, is_command: bool
+) -> float:
     """Return the jobs per second with which new processes drain a backlog."""
     asyncio.run(fill(url, count))
-    commands = [["bench.queues.handlers"]] * WORKERS
+    commands = [["bench.queues.handlers"]] * workers
     if is_command:
-        commands = [["unisono", "worker", *commands[0], f"--processes={WORKERS}", "--until=idle"]]
+        commands = [["unisono", "worker", *commands[0], f"--processes={workers}", "--until=idle"]]
     with ExitStack() as stack:
         directory = Path(stack.enter_context(TemporaryDirectory()))
         variables = {
@@ -54,7 +56,7 @@ def measure_rate(url: str, form: str, count: int, *, is_command: bool) -> float:
         }
         start = partial(running, variables=variables, cwd=ROOT, log=directory / "log")
         processes = [stack.enter_context(start(sys.executable, "-m", *each)) for each in commands]
-        wait_until(lambda: len([*directory.glob("*.times")]) == WORKERS, log=directory / "log")
+        wait_until(lambda: len([*directory.glob("*.times")]) == workers, log=directory / "log")
         (directory / "start").touch()
         failures = [status for each in processes if (status := each.wait(SECONDS_MAX))]
         times = sorted(

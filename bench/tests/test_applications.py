@@ -14,7 +14,6 @@ from bench.applications import pages, report
 from bench.applications.__main__ import TABLES
 from bench.applications.sessions import Sessions, Worker
 from bench.applications.workloads import hand_over
-from bench.breadth.report import worst_rows
 from bench.pairs import Ratio, alternate
 
 
@@ -70,18 +69,6 @@ def test_summary_has_the_notation_of_the_tables() -> None:
     text = text.replace("\N{MULTIPLICATION SIGN}", "x").replace("\N{EN DASH}", "-")
     assert "messages, beside Corosync | 1.50x faster (1.10-2.00) |" in text
     assert "each message, beside Corosync | **1.50x slower (1.10-2.00)** |" in text
-
-
-def test_worst_rows_show_one_step_of_each_row_at_its_larger_size() -> None:
-    def row(**ratios: float) -> list[dict[str, Any]]:
-        return [{x: {"unisono": {"cpu": n}, "redis": {"cpu": 1}} for x, n in ratios.items()}]
-
-    rows = {"a": {"900": row(get=9), "1000": row(get=2, put=3)}, "b": {"1": row(get=4)}}
-    lines = worst_rows(rows).splitlines()[2:]
-    assert [each.split(" | ")[:2] for each in lines] == [
-        ["| `b`, 1", "get"],
-        ["| `a`, 1,000", "put"],
-    ]
 
 
 def test_rates_must_be_higher_and_times_lower() -> None:

@@ -63,9 +63,11 @@ async def ais_checkpoints(lab: Lab, n: int) -> None:
                 ("set", lambda: table.set("large", large)),
                 ("get", lambda: table.get("large")),
             ):
-                with lab.timed(f"{step} of 250n bytes, per MB", 30 * len(large) / 1e6):
+                with lab.timed(f"{step} of a large section, per MB", 30 * len(large) / 1e6):
                     for _ in range(30):
                         call()
+    if "store" not in lab.peers:
+        return
     with as_store(lab):
         table = lab.fill("d", n, data)
         calls = {
@@ -85,7 +87,7 @@ async def ais_checkpoints(lab: Lab, n: int) -> None:
             ("set", lambda: table.set("large", large)),
             ("get", lambda: table.get("large")),
         ):
-            with lab.timed(f"{step} of 250n bytes, per MB", 30 * len(large) / 1e6, "store"):
+            with lab.timed(f"{step} of a large section, per MB", 30 * len(large) / 1e6, "store"):
                 for _ in range(30):
                     call()
 
@@ -139,6 +141,8 @@ async def ais_messages(lab: Lab, n: int) -> None:
                         pass
             with lab.timed("idle, per second", 3):
                 await asyncio.sleep(3)
+    if "store" not in lab.peers:
+        return
     with as_store(lab):
         async with AsyncExitStack() as stack:
             with lab.timed("connect", n, "store"):

@@ -5,13 +5,17 @@ import gc
 import signal
 import time
 from contextlib import AsyncExitStack
+from pathlib import Path
 from subprocess import PIPE, Popen
+from typing import Any
 
 import redis.asyncio
 
 import unisono
+from bench.applications.systems import CLIENT_LIBRARIES
 from bench.breadth.data import VALUE, key
 from bench.breadth.lab import PATIENT, SECONDS_MAX, Lab, each_of, part_command, row
+from bench.breadth.peers import Etcd, put_with_ttl
 from tests.rigs.processes.programs import kill_group, spawn, wait_until
 from unisono import blocking
 from unisono.store.client.remote.channel import IDLE_TICKS, TICK_SECONDS
@@ -119,7 +123,7 @@ async def contention(lab: Lab, n: int) -> None:
 
 
 @row(1)
-def renewals(lab: Lab, n: int) -> None:
+async def renewals(lab: Lab, n: int) -> None:
     """Calls that renew a lease, beside a plain write."""
     table, lease = lab.open("d"), lab.store.grant_lease(60)
     lab.pids["write"] = lab.pids["unisono"]
@@ -129,6 +133,17 @@ def renewals(lab: Lab, n: int) -> None:
                 with lab.timed(step, 50, system):
                     for _ in range(50):
                         each()
+    if lab.etcd:
+        async with lab.etcd.connect() as client:
+            lease = await client.lease(60)
+            await client.put(b"l", b"", lease=lease)
+            for step, call in (
+                ("Acquisition.check", lambda: client.get(b"l")),
+                ("Lease.renew", lease.refresh),
+            ):
+                with lab.timed(step, 50, "etcd"):
+                    for _ in range(50):
+                        await call()
 
 
 @row(100, 1000)
@@ -227,6 +242,35 @@ async def crowd(lab: Lab, n: int) -> None:
             await each_of(lambda each: each.close(), connections)
             lab.settle()
         lab.discount("close", upkeep, n / 2)
+    if lab.etcd:
+        await crowd_on_etcd(lab, n)
+
+
+async def connect_to_etcd(stack: AsyncExitStack, etcd: Etcd, count: int) -> list[Any]:
+    async def start(client: Any) -> None:
+        await stack.enter_async_context(client)
+        await client.put(b"ready", b"")
+
+    clients = [etcd.connect() for _ in range(count)]
+    await each_of(start, clients)
+    return clients
+
+
+async def crowd_on_etcd(lab: Lab, n: int) -> None:
+    async with AsyncExitStack() as stack:
+        with lab.timed("connect and write, Unix socket", n, "etcd"):
+            clients = await connect_to_etcd(stack, lab.etcd, n)
+        for step, call, some in (
+            ("write", lambda x: x.put(b"k", b"1"), clients),
+            ("read", lambda x: x.get(b"k"), clients),
+            ("set an ephemeral key", lambda x: put_with_ttl(x, str(id(x)), 600), clients[::5]),
+        ):
+            with lab.timed(step, len(some), "etcd"):
+                await each_of(call, some)
+        with lab.timed("all write at once", n, "etcd"):
+            await asyncio.gather(*(each.put(b"k", b"1") for each in clients))
+        with lab.timed("close", n, "etcd"):
+            await each_of(lambda each: each.close(), clients)
 
 
 @row(400, 4000)
@@ -243,17 +287,38 @@ def exodus(lab: Lab, n: int) -> None:
             lambda _: admin.revoke("fleet"),
         ),
     }
-    for step, (url, options, end) in ends.items():
-        command = part_command(stay_connected, [url, n, options], (), lab.programs, {})
+
+    def connect(function, *arguments):
+        command = part_command(function, arguments, (), lab.programs, {})
         process = lab.spawn("clients", *command, stdout=PIPE, variables={"TMPDIR": str(lab.dir)})
         assert process.stdout.readline() == b"connected\n"
         process.send_signal(signal.SIGSTOP)  # their attempts to come back would hide the step
+        return process
+
+    for step, (url, options, end) in ends.items():
+        process = connect(stay_connected, url, n, options)
         with lab.timed(f"{step}, per client", n):
             end(process)
             wait_until(lambda: admin.store_status().clients["connected"] < n / 10, pause=0.1)
             time.sleep(0.3)
             lab.settle()
         kill_group(process)
+    if lab.etcd:
+        process = connect(stay_connected_to_etcd, lab.etcd.port, n)
+        files = Path(f"/proc/{lab.pids['etcd'][0]}/fd")
+        left = len([*files.iterdir()]) - n * 0.9
+        with lab.timed("their process is killed, per client", n, "etcd"):
+            process.kill()
+            wait_until(lambda: len([*files.iterdir()]) < left, pause=0.1)
+            time.sleep(0.3)
+
+
+async def stay_connected_to_etcd(lab: Lab, port: int, count: int) -> None:
+    lab.import_from(CLIENT_LIBRARIES)
+    async with AsyncExitStack() as stack:
+        await connect_to_etcd(stack, Etcd(port, ()), count)
+        print("connected", flush=True)
+        await asyncio.sleep(SECONDS_MAX)
 
 
 async def stay_connected(lab: Lab, url: str, count: int, options: dict[str, str]) -> None:

@@ -8,9 +8,12 @@ from contextlib import AsyncExitStack
 import unisono
 from bench.breadth.data import VALUE, batches, key
 from bench.breadth.lab import BIN, Lab, row
+from bench.breadth.libcpg import Cpg
 from bench.breadth.rings import local_ring, rings
-from tests.rigs.processes.programs import kill_group
+from tests.rigs.processes.programs import free_ports, kill_group, wait_until
 from unisono import blocking
+
+PYSYNCOBJ = ("pysyncobj==0.3.14",)
 
 
 @row(200, 2000)
@@ -20,7 +23,7 @@ def cmap(lab: Lab, n: int) -> None:
     for system, host in rings(lab):
         tool = *host, "/usr/sbin/corosync-cmapctl"
         ours = (*host, BIN / "unisono", "corosync", "cmapctl") if system == "unisono" else tool
-        for name, command in ("libcmap", tool), ("own tool", ours):
+        for name, command in ("libcmap", tool), ("cmapctl", ours):
             lab.run(*command, "-g", "totem.version")
             with lab.timed(f"{name}: set, per key", n, system):
                 lab.run(*command, "-p", lab.dir / "keys")
@@ -57,94 +60,81 @@ def libcpg(lab: Lab, n: int) -> None:
 
 
 def use_libcpg(lab: Lab, system: str, n: int) -> None:
-    import ctypes as c
-    import select
-
-    library, delivered = c.CDLL("libcpg.so.4"), [0]
-
-    def deliver(*_):
-        delivered[0] += 1
-
-    callback = c.CFUNCTYPE(None)(deliver)
-    callbacks = (c.c_void_p * 2)(c.cast(callback, c.c_void_p), None)
-
-    def call(name, *arguments):
-        while (error := getattr(library, name)(*arguments)) == 6:  # CS_ERR_TRY_AGAIN
-            time.sleep(0.001)
-        assert error == 1, (name, error)
-
-    def join(name):
-        call("cpg_initialize", c.byref(handle := c.c_uint64()), callbacks)
-        call("cpg_join", handle, len(name).to_bytes(4, "little") + name.ljust(128, b"\0"))
-        return handle
-
-    def echo(handle, data):
-        call("cpg_fd_get", handle, c.byref(descriptor := c.c_int()))
-        poll, goal = select.poll(), delivered[0] + 1
-        poll.register(descriptor.value, select.POLLIN)
-        call(
-            "cpg_mcast_joined",
-            handle,
-            2,
-            (c.c_size_t * 2)(c.cast(data, c.c_void_p).value, len(data)),
-            1,
-        )
-        while delivered[0] < goal:
-            assert poll.poll(60_000)
-            call("cpg_dispatch", handle, 2)
-
+    cpg = Cpg()
     with lab.timed("initialize and join, per group", n, system):
-        handles = [join(b"g%d" % i) for i in range(n)]
-        echo(handles[-1], b"x")
+        handles = [cpg.join(b"g%d" % i) for i in range(n)]
+        cpg.echo(handles[-1], b"x")
     with lab.timed("a message in each group in turn", 600, system):
         for i in range(600):
-            echo(handles[i % n], VALUE.encode())
+            cpg.echo(handles[i % n], VALUE.encode())
     with lab.timed("idle, per second", 2, system):
         time.sleep(2)
     with lab.timed("a message of 1 MB", 10, system):
         for _ in range(10):
-            echo(handles[0], bytes(1_000_000))
+            cpg.echo(handles[0], bytes(1_000_000))
     with lab.timed("corosync-cpgtool, per group", n, system):
         lab.run("/usr/sbin/corosync-cpgtool")
     with lab.timed("corosync-cmapctl -m stats, per connection", n, system):
         lab.run("/usr/sbin/corosync-cmapctl", "-m", "stats")
     with lab.timed("finalize, per group", n, system):
         for handle in handles:
-            call("cpg_finalize", handle)
+            cpg.call("cpg_finalize", handle)
 
 
 @row(1000, 10_000)
-async def python_groups(lab: Lab, n: int) -> None:
+def python_groups(lab: Lab, n: int) -> None:
+    """The Python clients, beside libcpg through ctypes, which has no safe delivery."""
+    for system, host in rings(lab):
+        lab.run_part(system, host, use_groups if system == "unisono" else use_groups_of_libcpg, n)
+
+
+def use_groups_of_libcpg(lab: Lab, system: str, n: int) -> None:
+    cpg, data = Cpg(), bytes(100)
+    handle = cpg.join(b"g")
+    for client in "asyncio", "blocking":
+        with lab.timed(f"send and receive, {client}", n, system):
+            for batch in batches(n):
+                cpg.echo(handle, data, len(batch))
+        with lab.timed(f"commit, {client}", 300, system):
+            for _ in range(300):
+                cpg.echo(handle, data)
+    with lab.timed("join and leave a group, asyncio", 100, system):
+        for i in range(100):
+            other = cpg.join(b"g%d" % i)
+            cpg.echo(other, data)
+            cpg.call("cpg_finalize", other)
+
+
+async def use_groups(lab: Lab, system: str, n: int) -> None:
     data = bytes(100)
-    with local_ring(lab) as nodes:
-        async with unisono.connect(nodes[0]) as node, node.group("g") as group:
-            await group.next()
-            with lab.timed("send and receive, asyncio", n):
-                for batch in batches(n):
-                    for _ in batch:
-                        await group.send(data)
-                    for _ in batch:
-                        await group.next()
-            with lab.timed("commit, asyncio", 300):
-                for _ in range(300):
-                    await group.commit(data)
+    async with unisono.connect() as node, node.group("g") as group:
+        await group.next()
+        with lab.timed("send and receive, asyncio", n):
+            for batch in batches(n):
+                for _ in batch:
+                    await group.send(data)
+                for _ in batch:
                     await group.next()
-            with lab.timed("join and leave a group, asyncio", 100):
-                for i in range(100):
-                    async with node.group(f"g{i}") as other:
-                        await other.next()
-        with blocking.connect(nodes[0]) as node, node.group("h") as group:
-            group.next()
-            with lab.timed("send and receive, blocking", n):
-                for batch in batches(n):
-                    for _ in batch:
-                        group.send(data)
-                    for _ in batch:
-                        group.next()
-            with lab.timed("commit, blocking", 300):
-                for _ in range(300):
-                    group.commit(data)
+        with lab.timed("commit, asyncio", 300):
+            for _ in range(300):
+                await group.commit(data)
+                await group.next()
+        with lab.timed("join and leave a group, asyncio", 100):
+            for i in range(100):
+                async with node.group(f"g{i}") as other:
+                    await other.next()
+    with blocking.connect() as node, node.group("h") as group:
+        group.next()
+        with lab.timed("send and receive, blocking", n):
+            for batch in batches(n):
+                for _ in batch:
+                    group.send(data)
+                for _ in batch:
                     group.next()
+        with lab.timed("commit, blocking", 300):
+            for _ in range(300):
+                group.commit(data)
+                group.next()
 
 
 class Records(list):
@@ -164,7 +154,10 @@ async def replicate(lab: Lab, n: int) -> None:
 
     async def start(stack, node, mode, folder):
         client = await stack.enter_async_context(unisono.connect(node))
-        state, options = Records(), {"data_dir": lab.dir / folder} if mode == "disk" else {}
+        state, options = (
+            Records(),
+            {"data_dir": lab.dir / folder} if mode == "disk" else {"in_memory": True},
+        )
         return await stack.enter_async_context(
             replicate(client, mode, state, insecure=True, **options)
         ), state
@@ -188,6 +181,32 @@ async def replicate(lab: Lab, n: int) -> None:
                     replica, state = await start(third, nodes[2], mode, "d")
                     await replica.commit()
                     assert len(state) > n
+    if "pysyncobj" in lab.peers:
+        use_pysyncobj(lab, n)
+
+
+def use_pysyncobj(lab: Lab, n: int) -> None:
+    """PySyncObj never syncs its journal, so it is a peer only in memory."""
+    lab.import_from(PYSYNCOBJ)
+    from pysyncobj import SyncObj, SyncObjConf
+    from pysyncobj.batteries import ReplList
+
+    addresses, lists = [f"127.0.0.1:{port}" for port in free_ports(3)], [ReplList() for _ in "abc"]
+    settings = SyncObjConf(appendEntriesUseBatch=False, autoTickPeriod=0.001)
+    nodes = [
+        SyncObj(own, [x for x in addresses if x != own], settings, consumers=[records])
+        for own, records in zip(addresses, lists, strict=True)
+    ]
+    for node in nodes:
+        lab.callback(node.destroy)
+    wait_until(lambda: any(node._isLeader() for node in nodes))
+    records = next(x for x, node in zip(lists, nodes, strict=True) if node._isLeader())
+    with lab.timed("memory: commit, one at a time", 200, "pysyncobj"):
+        for _ in range(200):
+            records.append(bytes(100), sync=True, timeout=60)
+    with lab.timed("memory: commit, 100 at a time", n, "pysyncobj"):
+        for batch in batches(n, 100):
+            records.extend([bytes(100)] * len(batch), sync=True, timeout=60)
 
 
 @row(10_000, 100_000)

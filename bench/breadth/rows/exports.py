@@ -21,3 +21,14 @@ def export(lab: Lab, n: int) -> None:
         lab.store.admin.import_objects(file)
         lab.settle()
     assert table.count() + jobs.count() == items
+    if database := lab.postgres:
+        database.create_items()
+        database.fill(n)
+        database.create_jobs()
+        database.seed_jobs(n // 10)
+        dump = lab.dir / "dump"
+        with lab.timed("export, per key or job", items, "postgres"):
+            lab.run(*database.command("pg_dump", "--format=custom", "--compress=0", "-f", dump))
+        database.run("DROP TABLE items, jobs")
+        with lab.timed("import, per key or job", items, "postgres"):
+            lab.run(*database.command("pg_restore", dump))

@@ -8,10 +8,16 @@ import unisono
 from bench.breadth import seeds
 from bench.breadth.data import VALUE, batches, key
 from bench.breadth.lab import PATIENT, Lab, row
+from bench.breadth.peers import Postgres
 from tests.store.support.lab import NAME
 
 SAMPLE = 30_000
-"""The number of jobs that are put on top of a long backlog."""
+"""The most jobs that are put on top of a long backlog."""
+READY = "FROM jobs WHERE state = 'ready' ORDER BY priority DESC, id"
+TAKE = (
+    "UPDATE jobs SET state = 'reserved' WHERE id IN "
+    f"(SELECT id {READY} LIMIT 100 FOR UPDATE SKIP LOCKED) RETURNING id, value"
+)
 
 
 @row(10_000, 100_000)
@@ -71,19 +77,21 @@ async def backlog(lab: Lab, n: int) -> None:
 @row(100_000, 1_000_000)
 async def long_backlog(lab: Lab, n: int) -> None:
     """The calls and events that could take longer as a queue grows."""
-    lab.restore(seeds.one_queue(n - SAMPLE, VALUE))
+    sample, rounds = min(SAMPLE, n // 10), min(50, n // 1000)
+    left = n - 100 * rounds
+    lab.restore(seeds.one_queue(n - sample, VALUE))
     async with unisono.connect(lab.url, **PATIENT) as client:
         jobs = await client.open(NAME.decode(), unisono.Queue)
-        with lab.timed("put, 1,000 at a time", SAMPLE):
-            for batch in batches(SAMPLE):
+        with lab.timed("put, 1,000 at a time", sample):
+            for batch in batches(sample):
                 await asyncio.gather(*(jobs.put(VALUE, priority=i % 2) for i in batch))
             lab.settle()
-        with lab.timed("take 100 and acknowledge, per job", 5000):
-            for _ in range(50):
+        with lab.timed("take 100 and acknowledge, per job", 100 * rounds):
+            for _ in range(rounds):
                 await asyncio.gather(*map(jobs.acknowledge, await jobs.take(100)))
         with lab.timed("count and the first waiting job", 20):
             for _ in range(20):
-                assert await jobs.count() == n - 5000
+                assert await jobs.count() == left
                 await anext(jobs.waiting())
         with lab.timed("admin.objects and metrics"):
             await client.admin.objects()
@@ -94,8 +102,25 @@ async def long_backlog(lab: Lab, n: int) -> None:
         with lab.timed("move_primary"):
             await client.admin.move_primary(lab.cluster.peers[lab.backup], timeout=120)
         with lab.timed("purge, per job", n):
-            assert await jobs.purge() == n - 5000
+            assert await jobs.purge() == left
             lab.settle()
+    if database := lab.postgres:
+        database.create_jobs()
+        database.seed_jobs(n - sample)
+        database.run("ANALYZE jobs")
+        with lab.timed("put, 1,000 at a time", sample, "postgres"):
+            for batch in batches(sample):
+                database.put_jobs([None] * len(batch))
+        with lab.timed("take 100 and acknowledge, per job", 100 * rounds, "postgres"):
+            for _ in range(rounds):
+                ids = [number for number, _ in database.run(TAKE)]
+                database.run("DELETE FROM jobs WHERE id = ANY(%s::bigint[])", ids)
+        with lab.timed("count and the first waiting job", 20, "postgres"):
+            for _ in range(20):
+                assert database.run("SELECT count(*) FROM jobs").fetchone() == (left,)
+                database.run(f"SELECT * {READY} LIMIT 1").fetchone()
+        with lab.timed("purge, per job", n, "postgres"):
+            assert database.run("DELETE FROM jobs WHERE state = 'ready'").rowcount == left
 
 
 @row(10_000, 100_000)
@@ -122,3 +147,29 @@ async def job_lookups(lab: Lab, n: int) -> None:
                 assert not [*queue.jobs(state)]
     with lab.timed("list all, per job", n):
         assert sum(1 for _ in queue.jobs()) == n - len(chosen)
+    if database := lab.postgres:
+        look_up_in_postgres(lab, database, n, chosen)
+
+
+def look_up_in_postgres(lab: Lab, database: Postgres, n: int, chosen: range) -> None:
+    database.create_jobs()
+    with lab.timed("put with a key, 1,000 at a time", n, "postgres"):
+        for batch in batches(n):
+            database.put_jobs([*map(key, batch)])
+    database.run("ANALYZE jobs")
+    calls = {
+        "get by ID": lambda i: database.run("SELECT * FROM jobs WHERE id = %s", i + 1),
+        "get by key": lambda i: database.run("SELECT * FROM jobs WHERE key = %s", key(i)),
+        "cancel by key": lambda i: database.run(
+            "DELETE FROM jobs WHERE key = %s RETURNING id", key(i)
+        ),
+    }
+    for step, call in calls.items():
+        with lab.timed(step, len(chosen), "postgres"):
+            assert all(call(i).fetchone() for i in chosen)
+    for state in "dead", "delayed", "reserved":
+        with lab.timed(f"list the {state} jobs, of which there are none", 10, "postgres"):
+            for _ in range(10):
+                assert not database.run("SELECT * FROM jobs WHERE state = %s", state).fetchall()
+    with lab.timed("list all, per job", n, "postgres"):
+        assert len(database.run("SELECT * FROM jobs ORDER BY id").fetchall()) == n - len(chosen)

@@ -1,5 +1,6 @@
 """The supervision of a process."""
 
+import ctypes
 import os
 import subprocess
 import time
@@ -35,3 +36,24 @@ def sam(lab: Lab, n: int) -> None:
     lab.note("heartbeat, in the worker", cpu=float(supervisor.data))
     with lab.timed("supervising `sleep 3`"):
         sam.Supervisor(["sleep", "3"]).run()
+    if "corosync" in lab.peers:
+        lab.run_part("libsam", [], use_libsam, n)
+
+
+def use_libsam(lab: Lab, system: str, n: int) -> None:
+    """Crash once and then send heartbeats, in the children of Corosync's supervisor."""
+    library, run, crashed_at = ctypes.CDLL("libsam.so.4"), ctypes.c_uint(), lab.dir / "crash"
+    assert library.sam_initialize(30_000, 2) == 1  # SAM_RECOVERY_POLICY_RESTART, CS_OK
+    assert library.sam_register(ctypes.byref(run)) == 1
+    assert library.sam_start() == 1
+    if run.value == 1:
+        crashed_at.write_text(str(time.time()))
+        os._exit(1)
+    lab.note(
+        "first restart after a crash", system, wall=time.time() - float(crashed_at.read_text())
+    )
+    start = time.process_time()
+    for _ in range(10_000):
+        library.sam_hc_send()
+    lab.note("heartbeat, in the worker", system, cpu=(time.process_time() - start) / 10_000)
+    library.sam_finalize()
