@@ -50,6 +50,8 @@ TARGETS: Final = {
 }
 """For each table, the bound on one system's figure in a row divided by that of another."""
 HEADLINES: Final = {
+    "libcpg, a stream of 1 kB messages, beside Corosync": ("corosync", STREAM, COROSYNC),
+    "libcpg, waiting for each message, beside Corosync": ("corosync", WAITING, COROSYNC),
     "12 web workers, beside PostgreSQL with a synchronous standby": ("fleet", RATE, POSTGRES),
     "The same, beside etcd": ("fleet", RATE, ETCD),
     "The same, beside Redis with its defaults, which can lose writes": (
@@ -57,8 +59,6 @@ HEADLINES: Final = {
         RATE,
         DEFAULT_REDIS,
     ),
-    "libcpg, a stream of 1 kB messages, beside Corosync": ("corosync", STREAM, COROSYNC),
-    "libcpg, waiting for each message, beside Corosync": ("corosync", WAITING, COROSYNC),
 }
 """The README's rows, each with its table, its row there and the other system."""
 MISSING: Final = "not measured yet"
