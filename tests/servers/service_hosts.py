@@ -42,6 +42,9 @@ nodelist {
         nodeid: 2
     }
 }
+system {
+    sched_rr: no
+}
 quorum {
     provider: corosync_votequorum
 }

@@ -62,6 +62,9 @@ nodelist {
         ring0_addr: 192.0.2.1
     }
 }
+system {
+    sched_rr: no
+}
 quorum {
     provider: corosync_votequorum
 }

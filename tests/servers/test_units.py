@@ -55,7 +55,7 @@ def host(booted):
 
 
 def test_ring_unit_serves_reloads_and_reports_failures(host):
-    append(host, "system {\nsched_rr: yes\n}")
+    host.check(f"sed -i /sched_rr/d {FILE}")
     host.check("systemctl start unisono; runuser -u hacluster -- corosync-cmapctl -g totem.version")
     assert show(host, "StatusText", "unisono") == "Members[1]: 1; quorate"
     has_real_time = host.run("systemd-run --wait chrt -r 99 true")[0] == 0

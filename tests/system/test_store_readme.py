@@ -22,7 +22,7 @@ def test_examples_work(tmp_path: Path) -> None:
     (tmp_path / "example.py").write_text(program)
     (tmp_path / "corosync.conf").write_text(
         "totem {\nversion: 2\ncluster_name: shop\ntransport: knet\n}\n"
-        f"system {{\nstate_dir: {tmp_path}\n}}\n"
+        f"system {{\nstate_dir: {tmp_path}\nsched_rr: no\n}}\n"
         "nodelist {\nnode {\nnodeid: 1\nring0_addr: 127.0.0.1\n}\n}\n"
     )
     environment = {**os.environ, "XDG_RUNTIME_DIR": str(tmp_path)}

@@ -97,7 +97,14 @@ def test_daemon_refuses_to_run_setuid_or_setgid(call):
 @pytest.mark.root
 @pytest.mark.parametrize(
     ("inherited", "priority", "nice"),
-    [(0, "", -15), (-18, "", -18), (3, "0", 3), (0, "max", -20), (0, "min", 19), (-9, "-4", -4)],
+    [
+        (0, "-15", -15),
+        (-18, "0", -18),
+        (3, "0", 3),
+        (0, "max", -20),
+        (0, "min", 19),
+        (-9, "-4", -4),
+    ],
 )
 def test_priority_applies_to_existing_threads(inherited, priority, nice):
     ran = run(
@@ -115,7 +122,7 @@ def test_denied_priority_is_reported():
     ran = run(
         "import os; from unisono._os.linux.process import set_priority as p\n"
         "os.setresuid(65534, 65534, 65534)\n"
-        "print(p(real_time=False, priority='')); print(p(real_time=True, priority=''))"
+        "print(p(real_time=False, priority='-15')); print(p(real_time=True, priority='0'))"
     )
     first, second = ran.stdout.splitlines()
     assert first == "['nice -15: Permission denied']"

@@ -450,13 +450,13 @@ def test_resolver_exceptions_become_config_errors() -> None:
 @pytest.mark.parametrize(
     ("system", "ipc_type", "sched_rr"),
     [
-        ("", "shm", False),
-        ("qb_ipc_type: native", "shm", False),
+        ("", "shm", True),
+        ("qb_ipc_type: native", "shm", True),
         ("qb_ipc_type: shm\nsched_rr: no", "shm", False),
         ("qb_ipc_type: socket\nsched_rr: yes", "socket", True),
     ],
 )
-def test_system_options_default_to_shm_without_real_time(
+def test_system_options_default_to_shm_and_real_time(
     system: str, ipc_type: str, sched_rr: bool
 ) -> None:
     settings = read(conf(more=f"system {{\n{system}\n}}")).settings
@@ -466,14 +466,15 @@ def test_system_options_default_to_shm_without_real_time(
 @in_one_test(
     ("system", "as_corosync", "expected"),
     [
-        ("", False, (False, "")),
+        ("", False, (True, "0")),
         ("", True, (True, "0")),
+        ("sched_rr: no", False, (False, "0")),
         ("sched_rr: no", True, (False, "0")),
         ("sched_rr: no\npriority: max", True, (False, "max")),
-        ("priority: -3", False, (False, "-3")),
+        ("priority: -3", False, (True, "-3")),
     ],
 )
-def test_scheduling_defaults_are_those_of_corosync_in_its_place(
+def test_scheduling_defaults_are_those_of_corosync_under_both_names(
     system: str, as_corosync: bool, expected: tuple[bool, str]
 ) -> None:
     text = conf(more=f"system {{\n{system}\n}}")

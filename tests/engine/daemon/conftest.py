@@ -182,6 +182,10 @@ nodelist {{
         ring0_addr: {LOOP}.1.2
     }}
 }}
+system {{
+    sched_rr: no
+    priority: -15
+}}
 logging {{
     to_syslog: no
 }}

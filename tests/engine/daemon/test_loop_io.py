@@ -47,6 +47,10 @@ nodelist {{
         ring0_addr: {loop}.4.2
     }}
 }}
+system {{
+    sched_rr: no
+    priority: -15
+}}
 quorum {{
     provider: corosync_votequorum
     expected_votes_tracking: 1

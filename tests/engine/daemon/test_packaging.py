@@ -135,6 +135,9 @@ def test_ring_unit_matches_the_daemon():
     assert float(service["WatchdogSec"]) > 0
     # Without this capability SO_RCVBUFFORCE fails and the socket buffers stay small.
     assert "CAP_NET_ADMIN" in service["CapabilityBoundingSet"].split()
+    # Real-time priority needs both.
+    assert "CAP_SYS_NICE" in service["CapabilityBoundingSet"].split()
+    assert "RestrictRealtime" not in service
 
 
 def test_ring_daemon_is_never_restarted_automatically():

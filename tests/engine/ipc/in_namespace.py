@@ -43,6 +43,7 @@ quorum {{
 system {{
     qb_ipc_type: {kind}
     sched_rr: no
+    priority: -15
 }}
 logging {{
     to_stderr: yes

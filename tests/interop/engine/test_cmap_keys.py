@@ -16,6 +16,7 @@ from tests.rigs.namespaces.secure import install_key
 
 DATA: Final = Path(__file__).parents[2] / "engine" / "config" / "data"
 MANUAL: Final = Path(__file__).parents[3] / "docs" / "reference" / "compatibility.md"
+NO_REAL_TIME: Final = "system {\nsched_rr: no\n}\n"
 VOTEQUORUM: Final = "provider: corosync_votequorum"
 
 
@@ -85,7 +86,7 @@ def _read_cmap(lab: RingLab, kind: str) -> dict[str, str]:
 def _find_differences(lab: RingLab, text: str) -> dict[tuple[str, str], str]:
     """Return both values for each key that differs, by its name and the kind of difference."""
     host = lab.network.host(1)
-    host.path(CONF_PATH).write_text(text)
+    host.path(CONF_PATH).write_text(text + NO_REAL_TIME)
     host.ip("address add 192.0.2.1/24 dev eth0")
     install_key(lab, 1)
     theirs, ours = (_read_cmap(lab, kind) for kind in "cr")
@@ -133,7 +134,7 @@ def test_cmap_differs_from_corosync_only_as_documented(make_lab: MakeLab) -> Non
 def test_ports_of_knet_links_are_published(make_lab: MakeLab, name: str, ports: list[int]) -> None:
     """Corosync has these keys since 3.1.10, so the installed one cannot vouch for their values."""
     lab = make_lab("r")
-    lab.network.host(1).path(CONF_PATH).write_text(FILES[name])
+    lab.network.host(1).path(CONF_PATH).write_text(FILES[name] + NO_REAL_TIME)
     found = _read_cmap(lab, "r")
     assert {key: found[key] for key in found if re.fullmatch(r"runtime.*mcastport", key)} == {
         f"runtime.config.totem.interface.{link}.mcastport": f"(u16) = {port}"

@@ -41,6 +41,10 @@ quorum {{
     provider: corosync_votequorum
 }}
 
+system {{
+    sched_rr: no
+}}
+
 logging {{
     to_logfile: yes
     logfile: /var/log/corosync/corosync.log

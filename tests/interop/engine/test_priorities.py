@@ -9,7 +9,7 @@ import pytest
 
 from tests.rigs.namespaces.conf import Section
 from tests.rigs.namespaces.network import SECONDS_MAX
-from tests.rigs.namespaces.ring import MakeLab, RingLab
+from tests.rigs.namespaces.ring import NICE, MakeLab, RingLab
 from tests.rigs.namespaces.secure import OURS, install_key
 
 
@@ -36,10 +36,16 @@ def _scheduling(lab: RingLab) -> set[tuple[int, int, int]]:
     [{"sched_rr": None}, {"sched_rr": None, "priority": 5}, {}, {"priority": "max"}],
     ids=["default", "priority is ignored", "no real time", "max"],
 )
-def test_replacement_is_scheduled_like_corosync(make_lab: MakeLab, system: Section) -> None:
-    theirs, ours = (make_lab(kind, system=system) for kind in "cr")
+def test_both_names_are_scheduled_like_corosync(make_lab: MakeLab, system: Section) -> None:
+    theirs, replacement, own = (make_lab(kind, system=system) for kind in "cru")
+    own.is_favoured = False
     theirs.wrapper = ("setsid",)  # Corosync applies a nice value to its whole process group
-    assert _scheduling(ours) == _scheduling(theirs)
+    assert _scheduling(replacement) == _scheduling(own) == _scheduling(theirs)
+
+
+@pytest.mark.parametrize("kind", "cru")
+def test_lab_takes_no_real_time_priority_unless_asked(make_lab: MakeLab, kind: str) -> None:
+    assert _scheduling(make_lab(kind)) == {(os.SCHED_OTHER, 0, NICE if kind == "u" else os.nice(0))}
 
 
 def _traffic_classes(lab: RingLab) -> set[int]:

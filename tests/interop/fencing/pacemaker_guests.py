@@ -34,6 +34,10 @@ RING: Final = """totem {{
 }}
 nodelist {{
 {}}}
+system {{
+  sched_rr: no
+  priority: -15
+}}
 quorum {{
   provider: corosync_votequorum
 }}

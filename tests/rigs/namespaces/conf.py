@@ -40,7 +40,8 @@ def corosync_conf(
     """Return a configuration with one link, no encryption and votequorum.
 
     `totem`, `system` and `logging` override the defaults of those sections, and a value of None
-    omits the key. `quorum` contains extra lines for the quorum section.
+    omits the key. `quorum` contains extra lines for the quorum section. Daemons take real-time
+    priority only if `system` sets or omits `sched_rr`.
 
     There is no interface section, so with udp both daemons must derive the same multicast address
     from the cluster name.
@@ -60,5 +61,5 @@ def corosync_conf(
         + f"nodelist {{\n{''.join(_node(n, family) for n in nodes)}}}\n"
         + _section("logging", {**log, **(logging or {})})
         + f"quorum {{\n  provider: corosync_votequorum\n{quorum}}}\n"
-        + _section("system", system or {})
+        + _section("system", {"sched_rr": "no", **(system or {})})
     )

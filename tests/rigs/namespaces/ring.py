@@ -11,6 +11,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, Self
 
@@ -35,6 +36,8 @@ LONG_TIMEOUTS: Final = {"token": 30_000, "token_retransmits_before_loss_const": 
 Lost tokens are retransmitted as quickly as with `QUICK`, but removal takes 66 s, which exceeds
 `SECONDS_MAX`.
 """
+NICE: Final = -15
+"""The priority of a `unisonod` in a ring, so that other tests do not make it miss its timeouts."""
 LOG_LINES_SHOWN: Final = 25
 FORCED_KIND: Final = os.environ.get("UNISONO_LAB_ALL", "")
 """Set to `c` to run Corosync on every host, which validates the tests themselves."""
@@ -44,6 +47,13 @@ CAPTURE: Final = os.environ.get("UNISONO_LAB_PCAP", "")
 
 class LabError(AssertionError):
     """A wait failed. The message includes recent client events and daemon logs."""
+
+
+def _raise_priority(pid: int) -> None:
+    for task in Path(f"/proc/{pid}/task").glob("*"):
+        with suppress(ProcessLookupError):  # the thread has just finished
+            nice = os.getpriority(os.PRIO_PROCESS, int(task.name))
+            os.setpriority(os.PRIO_PROCESS, int(task.name), min(nice, NICE))
 
 
 class RingLab:
@@ -72,6 +82,11 @@ class RingLab:
         """Additional environment variables for daemons that are started from now on."""
         self.wrapper: tuple[str, ...] = ()
         """A command through which daemons are started from now on."""
+        self.is_favoured = "priority" not in (system or {})
+        """Whether daemons of kind `u` get `NICE` once they have joined. The file cannot ask for it,
+        because Corosync would apply it to the test's whole process group."""
+        self._starting: set[int] = set()
+        """The hosts whose daemon has not been seen in a ring since it was started."""
         self._group = group
         self._transport = transport
         self.configuration = corosync_conf(
@@ -79,7 +94,7 @@ class RingLab:
             transport,
             family,
             {**QUICK, **(totem or {})},
-            {"sched_rr": "no", **(system or {})},
+            system,
             logging,
             quorum,
         )
@@ -116,6 +131,7 @@ class RingLab:
             self.daemons[n] = self.network.host(n).start(
                 *argv, log=self.log(n), variables=self.environment
             )
+            self._starting.add(n)
         if client:
             for n in nodes or self.nodes:
                 self.join(n)
@@ -214,11 +230,16 @@ class RingLab:
         """Wait until these hosts (default: all) form a ring and a group with no other members."""
         members = tuple(sorted(nodes or self.nodes))
         clients = [self.clients[n] for n in members]
-        return self.wait(
+        seconds = self.wait(
             f"ring and group of {members}",
             lambda: all(c.view == set(members) and sorted(c.ring) == [*members] for c in clients),
             timeout,
         )
+        for n in self._starting & self.daemons.keys() & set(members):
+            self._starting.remove(n)
+            if self.is_favoured and self.kinds[n] == "u":
+                _raise_priority(self.daemons[n].pid)
+        return seconds
 
     def mark(
         self, label: str, nodes: Iterable[int] = (), timeout: float = 2 * SECONDS_MAX

@@ -44,6 +44,10 @@ logging {{
     to_logfile: yes
     logfile: {log}
 }}
+system {{
+    sched_rr: {sched_rr}
+    priority: -15
+}}
 {more}"""
 NODE = "    node {{\n        nodeid: {number}\n        ring0_addr: 127.0.0.{number}\n    }}\n"
 DAEMON_COMMAND = [sys.executable, "-B", "-m", "unisono.engine.daemon"]
@@ -132,6 +136,7 @@ class DaemonSetup:
         nodes: int = 1,
         port: int = 26_500,
         token_ms: int = 10_000,
+        real_time: bool = False,
         extra: str = "",
     ) -> None:
         self.directory = Path(directory)
@@ -147,6 +152,7 @@ class DaemonSetup:
             "nodes": nodelist,
             "token": token_ms,
             "log": self.log,
+            "sched_rr": "yes" if real_time else "no",
             "more": extra,
         }
         self.config.write_text(CONFIG.format(to_stderr="no", **values))

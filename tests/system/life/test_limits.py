@@ -2,6 +2,7 @@
 
 import os
 import resource
+import signal
 import threading
 import time
 from pathlib import Path
@@ -19,11 +20,10 @@ from unisono.blackbox.crash_dumper import spawn_module
 pytestmark = pytest.mark.root
 PRIORITY = "Could not raise the priority:"
 MEMORY = "Could not lock memory:"
-REAL_TIME = "system {\n    sched_rr: yes\n}\n"
 
 
 def _create_setup(*, real_time: bool, owner: int) -> DaemonSetup:
-    setup = DaemonSetup("/run/one", extra=REAL_TIME if real_time else "")
+    setup = DaemonSetup("/run/one", real_time=real_time)
     setup.instance.mkdir(mode=0o755)
     for path in (setup.directory, setup.instance):
         os.chown(path, owner, owner)
@@ -45,6 +45,7 @@ def start_with_limits(real_time: bool, uid: int) -> dict[str, Any]:
     os.seteuid(0)
     log = setup.log.read_text()
     memory = Path(f"/proc/{pid}/status").read_text()
+    caught = int(memory.partition("SigCgt:")[2].split()[0], 16)
     dumper = _dumper()
     tasks = {int(name) for name in os.listdir(f"/proc/{pid}/task")} - {pid}
     return {
@@ -55,6 +56,7 @@ def start_with_limits(real_time: bool, uid: int) -> dict[str, Any]:
         ],
         "reasons": [line.partition(": ")[2] for line in log.splitlines() if "Could not" in line],
         "locked": int(memory.partition("VmLck:")[2].split()[0]),
+        "is_limited": bool(caught >> (signal.SIGPROF - 1) & 1),
         "main": _policy(pid),
         "nice": os.getpriority(os.PRIO_PROCESS, pid),
         "threads": sorted({_policy(task) for task in tasks}),
@@ -94,6 +96,7 @@ def test_granted_priority_and_memory_lock_apply_without_warnings(real_time: bool
     assert (results["log"], results["log_events"], results["reasons"]) == ([0, 0], [0, 0], [])
     assert results["locked"] > 0
     assert results["main"] == (os.SCHED_RR if real_time else os.SCHED_OTHER)
+    assert results["is_limited"] == real_time
     assert results["nice"] == (0 if real_time else -15)
     assert (results["threads"], results["dumper"]) == ([results["main"]], [os.SCHED_OTHER])
     assert min(results["counts"]) >= 1
@@ -101,7 +104,7 @@ def test_granted_priority_and_memory_lock_apply_without_warnings(real_time: bool
 
 def inherited_policies() -> list[object]:
     """Return the scheduling policies of a real-time process and of its new thread and helper."""
-    assert set_priority(real_time=True, priority="") == []
+    assert set_priority(real_time=True, priority="0") == []
     policies = [_policy(0)]
     thread = threading.Thread(target=lambda: policies.append(_policy(0)))
     thread.start()

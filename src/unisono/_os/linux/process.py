@@ -27,7 +27,6 @@ from unisono._os.linux.files import is_open_at
 from unisono._os.linux.syscalls import pidfd_open, pidfd_send_signal
 
 PID_FILE_MODE: Final = 0o640
-NICE_LEVEL: Final = -15
 _NICE_NAMES: Final = {"max": -20, "min": 19}
 _OPEN_MAX: Final = 10_240
 """The highest descriptor limit that every macOS accepts, although it reports no hard limit."""
@@ -265,8 +264,7 @@ def set_priority(*, real_time: bool, priority: str) -> list[str]:
 
     Args:
         real_time: Request SCHED_RR, and the highest ordinary priority if that is refused.
-        priority: Applies without `real_time`. A nice value, `max` or `min`. "0" changes nothing,
-            and "" requests `NICE_LEVEL` unless the priority is already higher.
+        priority: Applies without `real_time`. A nice value, `max` or `min`. "0" changes nothing.
     """
     refused = []
     if real_time:
@@ -276,13 +274,15 @@ def set_priority(*, real_time: bool, priority: str) -> list[str]:
             return []
         refused.append(f"SCHED_RR: {error}")
         priority = "max"
-    if priority:
-        nice = _NICE_NAMES.get(priority) or int(priority)
-    else:
-        nice = min(NICE_LEVEL, os.getpriority(os.PRIO_PROCESS, 0))
+    nice = _NICE_NAMES.get(priority) or int(priority)
     if nice and (error := _apply_to_threads(lambda t: os.setpriority(os.PRIO_PROCESS, t, nice))):
         refused.append(f"nice {nice}: {error}")
     return refused
+
+
+def is_real_time(pid: int = 0) -> bool:
+    """Return True if a process, by default this thread, has a real-time scheduling policy."""
+    return os.sched_getscheduler(pid) & ~os.SCHED_RESET_ON_FORK in (os.SCHED_RR, os.SCHED_FIFO)
 
 
 def _apply_to_threads(change: Callable[[int], None]) -> str:

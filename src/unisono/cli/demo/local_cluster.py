@@ -50,6 +50,8 @@ LOG_LINES_SHOWN: Final = 12
 TEMPORARY_BYTES_MAX: Final = 50
 """Maximum length of the temporary directory, so that socket paths below it fit into 107 bytes."""
 _LOGGING: Final = "logging {\n    to_syslog: no\n    to_stderr: yes\n}\n"
+SCHEDULING: Final = "system {\n    sched_rr: no\n    priority: -15\n}\n"
+"""Several real-time daemons on one machine could leave no processor to its user."""
 _LAUNCHER: Final = Path(unisono._os.linux.__file__).with_name("bound_process.py")
 _INTERRUPTS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
@@ -315,7 +317,7 @@ def configuration(count: int, network: str, key_file: Path, failover_ms: int = 0
         f"    keyfile: {key_file}\n    token: {TOKEN_MILLISECONDS}\n{failover}"
         f"    interface {{\n        linknumber: 0\n        mcastport: {PORT}\n    }}\n}}\n"
         f"nodelist {{\n{nodes}}}\n"
-        "quorum {\n    provider: corosync_votequorum\n}\n" + _LOGGING
+        "quorum {\n    provider: corosync_votequorum\n}\n" + _LOGGING + SCHEDULING
     )
 
 

@@ -172,8 +172,6 @@ def _build_settings(
         logging=logging,
         watchdog=watchdog,
         ipc_type="socket" if system.text("qb_ipc_type") == "socket" else "shm",
-        sched_rr=system.is_enabled("sched_rr") if system.has("sched_rr") else as_corosync,
-        priority=system.text("priority") or ("0" if as_corosync else ""),
         state_dir=state_dir,
         keys=keys.to_cmap(),
     )

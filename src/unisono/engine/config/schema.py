@@ -411,16 +411,14 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
         "system", "Settings of the daemon process.",
         keyword("qb_ipc_type", "native", "native shm socket",
             "IPC mechanism for local clients. native is the same as shm."),
-        keyword("sched_rr", None, "yes no",
+        keyword("sched_rr", "yes", "yes no",
             "Use real-time scheduling at the highest priority, or nice -20 if the kernel refuses "
-            "it. The default is yes if the daemon was started as corosync.",
-            derived_default="yes or no"),
+            "it."),
         text("state_dir", "Directory for persistent state.", default="/var/lib/corosync"),
         text("priority",
             "Nice value of the daemon if sched_rr is no. max is -20, min is 19, and 0 keeps the "
-            "value that the daemon inherited. The default is 0 if the daemon was started as "
-            "corosync. Otherwise it is -15, unless the daemon inherited a higher priority.",
-            syntax=Syntax("a whole number, max, min", _parse_priority), derived_default="0 or -15"),
+            "value that the daemon inherited.",
+            syntax=Syntax("a whole number, max, min", _parse_priority), default="0"),
         keyword("move_to_root_cgroup", "auto", "yes no auto",
             "Move the process to the root cgroup.", _UNIMPLEMENTED),
         keyword("allow_knet_handle_fallback", "no", "yes no",

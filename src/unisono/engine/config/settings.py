@@ -310,10 +310,10 @@ class Settings:
     ipc_type: str = _set_by("system.qb_ipc_type", "shm")
     """The IPC mechanism: `shm` or `socket`. The configured value `native` becomes `shm`."""
     state_dir: str = _set_by("system.state_dir")
-    sched_rr: bool = _set_by("system.sched_rr", default=False)
+    sched_rr: bool = _set_by("system.sched_rr")
     """Whether real-time scheduling is requested."""
     priority: str = _set_by("system.priority")
-    """The priority without `sched_rr`: a nice value, `max`, `min`, or "" for our default."""
+    """The priority without `sched_rr`: a nice value, `max` or `min`."""
     keys: Mapping[str, KeyValue] = field(default_factory=dict, repr=False, compare=False)
     """The configured values by CMAP name, without secrets."""
     texts: ConfigTexts | None = field(default=None, repr=False, compare=False)

@@ -10,7 +10,7 @@ import ctypes
 import os
 import sys
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -31,10 +31,12 @@ from unisono._daemon.daemon import (
 )
 from unisono._daemon.instance import Instance
 from unisono._os.linux.memory import disable_core_dumps
+from unisono._os.linux.process import is_real_time
 from unisono.engine.client.instance import INSTANCE_VARIABLE
 from unisono.engine.config.load import LoadedConfig
 from unisono.engine.config.settings import KNET, UDP, UDPU, UST, TransportSettings
 from unisono.engine.daemon.node import EXIT_RING_ID_FILE, Node
+from unisono.engine.daemon.real_time_limit import RealTimeLimit
 from unisono.engine.daemon.self_check import find_state_errors
 from unisono.engine.daemon.state_files import RingIdFileError
 from unisono.engine.driver.config_reloader import (
@@ -246,13 +248,15 @@ async def _run_node(
     node.status_line.on_change = running.readiness.update
     node.status_line.on_stopping = running.readiness.stopping
     try:
-        with running.handle_signals(node.request_stop, node.on_sighup):
+        with running.handle_signals(node.request_stop, node.on_sighup), ExitStack() as stack:
             await await_addresses(settings, node.stopped)
             if not node.stopped.done():
                 node.blackbox.open()  # the crash dumper must not inherit our priority
                 request_priority(
                     node.on_log, real_time=settings.sched_rr, priority=settings.priority
                 )
+                if is_real_time():
+                    stack.enter_context(RealTimeLimit().enforced())
                 node.start()
                 running.started(node.formed, node.work)
             return await node.stopped

@@ -57,6 +57,9 @@ totem {
 version: 2
 cluster_name: debian
 }
+system {
+sched_rr: no
+}
 quorum {
 provider: corosync_votequorum
 }
