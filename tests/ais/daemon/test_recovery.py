@@ -13,6 +13,7 @@ from tests.support.hanging import HungNodes
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
 from unisono.ais.daemon import local_clients
+from unisono.ais.daemon.phases import Serving
 from unisono.ais.daemon.sealed_group import AisGroup
 from unisono.ais.daemon.shared_state import SharedState
 from unisono.ais.wire import ckpt, lck
@@ -63,7 +64,7 @@ class Daemon:
 
     @property
     def is_serving(self) -> bool:
-        return self.is_started and self.shared.has_quorum and self.shared._is_in_sync
+        return self.is_started and self.shared.phase == Serving()
 
     def send(self, request: Any) -> int:
         if not self.is_connected:

@@ -294,7 +294,7 @@ class AisService:
         state = self._state
         position = state.position if state else None
         ais = {
-            "serves": bool(state and state.has_quorum),
+            "serves": bool(state and state.is_available),
             "programs": len(self._clients),
             "requests": self._requests,
             "operations": position.index if position else 0,

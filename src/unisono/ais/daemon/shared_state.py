@@ -3,20 +3,18 @@
 `SharedState` is the state machine that the replicated log drives. It submits the clients' requests
 and applies the committed entries. docs/explanation/ais.md describes the design.
 
-It moves between two states on each of three counts:
+It is in one of the four `phases`. Each transition is one method: `_become_in_sync`,
+`_become_out_of_sync`, `_become_serving`, `_become_unavailable` and `_become_stopped`. While the
+replica is out of sync, `local_clients` keeps its outputs.
 
-* **In sync or not**, as the driver reports. Only a replica that is in sync submits operations and
-  delivers outputs. Otherwise `local_clients` keeps the outputs until `_become_in_sync`.
-* **Serving or unavailable** (`has_quorum`). An unavailable daemon refuses requests with TRY_AGAIN
-  and the reason. A serving one that is out of sync, as during a view change, queues them instead.
-  `_become_serving` and `_become_unavailable` are the transitions.
-* **A batch is in flight or not.** There is at most one, from `send` to `_finish_batch`, and the
-  next collects all that arrives meanwhile. `batches` decides what it contains.
+In any phase, at most one batch is *in flight*, from `send` to `_finish_batch`. The next collects
+all that arrives meanwhile, and `batches` decides what it contains.
 """
 
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from math import inf
 from pathlib import Path
@@ -28,6 +26,7 @@ from unisono._base.holds import FAILURE_DETECTION_SECONDS, default_lease
 from unisono._base.levels import Levels
 from unisono._base.log_events import Level, Log, LogEvent
 from unisono._base.rate_limit import RateLimit
+from unisono.ais.daemon import phases
 from unisono.ais.daemon.absences import AbsenceRenewer
 from unisono.ais.daemon.admin_socket import serve_admin_socket
 from unisono.ais.daemon.batches import Batch, BatchBuilder
@@ -92,6 +91,16 @@ _OWN_OUTAGES: Final = Code.NO_QUORUM, Code.RING_LOST, Code.WRITES_STALLED, Code.
 _NEW_CLUSTER: Final = Code.NEW_CLUSTER_INCOMPLETE, Code.NEW_CLUSTER_MIXED, Code.NEW_CLUSTER_SILENT
 
 
+@dataclass(slots=True)
+class _Replica:
+    """What exists only during `SharedState.run`."""
+
+    driver: ReplicaDriver
+    group: AisGroup
+    is_started: bool = False
+    """Whether the state is loaded and the group is joined, until the daemon begins to stop."""
+
+
 class SharedState:
     """The local replica of the AIS state and its queue of pending writes."""
 
@@ -152,21 +161,14 @@ class SharedState:
         """The settings that were last seen in the replicated state."""
 
         # The replica.
-        self.driver: ReplicaDriver | None = None
-        self._group: AisGroup
-        self._is_started = False
-        """Whether the state is loaded and the group is joined, until the daemon stops."""
-        self._is_in_sync = False
+        self._replica: _Replica | None = None
         self._nodes: tuple[int, ...] = ()
         """The nodes that take part in the view, excluding lagging ones."""
         self._must_compact = False
         """Whether the log still has entries of an earlier format level."""
 
         # The service.
-        self.has_quorum = False
-        """Whether client requests can be served."""
-        self._outage = Code.NO_STATE
-        """Why they cannot, while `has_quorum` is False."""
+        self.phase: phases.Phase = phases.CatchingUp()
         self._clients = LocalClients(deliver)
         self._time = user_time or UserTime(partial(log, Level.WARNING))
 
@@ -193,16 +195,26 @@ class SharedState:
         self._scheduled_send: asyncio.Handle | None = None
 
     @property
+    def driver(self) -> ReplicaDriver | None:
+        """The driver of the replica, or None if that is not running."""
+        return None if self._replica is None else self._replica.driver
+
+    @property
+    def is_available(self) -> bool:
+        """Whether client requests are accepted."""
+        return self.phase.outage is None
+
+    @property
     def position(self) -> Position | None:
         """The position of the last applied log entry, or None if the replica is not running."""
         return None if self.driver is None else self.driver.position
 
     def list_reasons(self) -> tuple[Condition, ...]:
         """Return why requests cannot be served, cause first, or nothing if they can."""
-        if self.has_quorum:
+        if self.phase.outage is None:
             return ()
         driver = self.driver
-        own = Condition(self._outage)
+        own = Condition(self.phase.outage)
         if driver and (reason := driver.explain_lost_peer()):
             return (own, reason) if own.code is Code.NO_QUORUM else (reason,)
         if driver is None or own.code in _OWN_OUTAGES:
@@ -211,12 +223,13 @@ class SharedState:
 
     def _list_hints(self) -> list[Condition]:
         """Return what the operator can do while a new cluster is waiting for all of its daemons."""
-        if self.driver is None:
+        replica = self._replica
+        if replica is None:
             return []
-        blocked = self.driver.core.blocked
-        if blocked is None or self._group.mismatches:
+        blocked = replica.driver.core.blocked
+        if blocked is None or replica.group.mismatches:
             return []
-        if not self.driver.has_history:
+        if not replica.driver.has_history:
             return [Condition(Code.FIRST_START)]
         return [Condition(Code.FEWER_NODES)] if blocked.conditions[0].code in _NEW_CLUSTER else []
 
@@ -234,7 +247,7 @@ class SharedState:
             return
         self.requests.end(connection)
         is_withdrawn = False
-        if not self.has_quorum:
+        if not self.is_available:
             # The queue does not drain then, so short-lived clients must not fill it.
             is_withdrawn = self._queue.withdraw(self._clients.accounts[connection], connection)
         if not is_withdrawn:
@@ -250,8 +263,8 @@ class SharedState:
 
     def request(self, connection: ConnectionId, sequence: int, body: bytes) -> None:
         """Submit a client's request. The response is passed to `deliver`."""
-        if not self.has_quorum:
-            reason = describe_refusal(self._outage)
+        if self.phase.outage is not None:
+            reason = describe_refusal(self.phase.outage)
             if self.driver and self.driver.explain_lost_peer():
                 reason = f"{explain(self.list_reasons())}; the request was not executed".encode()
             self._deliver(Reply(connection, sequence, Response(CsError.TRY_AGAIN, reason)))
@@ -265,7 +278,7 @@ class SharedState:
     def request_run(self, connection: ConnectionId, sequence: int, run: bytes) -> None:
         """Submit a run of `BATCHABLE` requests, as one operation if possible."""
         is_valid = not any(self.state.check_bounds(series.first) for series in decode_run(run))
-        if self.has_quorum and is_valid and self.requests.add_run(connection, sequence, run):
+        if self.is_available and is_valid and self.requests.add_run(connection, sequence, run):
             return
         for number, body in enumerate(split_run(run), sequence):
             self.request(connection, number, body)
@@ -298,13 +311,13 @@ class SharedState:
         self._batches.must_announce = True
         self._send_soon()
         self.required_state_id = state_id
-        if self.has_quorum or (self._is_in_sync and self._outage == Code.WRONG_STATE):
+        if self.is_available or self.phase == phases.Withholding(Code.WRONG_STATE):
             self._try_to_serve()
 
     def _check_settings(self) -> None:
         """Warn if the cluster's new settings differ from the local ones of the same version."""
         daemons = self.state.daemons
-        is_decided = self._is_in_sync and daemons.announcements.keys() >= daemons.nodes
+        is_decided = self.phase.is_in_sync and daemons.announcements.keys() >= daemons.nodes
         if not is_decided or self._settings.should_replace(self.state):
             return
         self._absences.renew()  # the grace period may have changed
@@ -344,8 +357,8 @@ class SharedState:
             watch=self._handle_group_event,
             needs_ring_quorum=True,
         )
-        self.driver = driver
-        self._group = group
+        replica = _Replica(driver, group)
+        self._replica = replica
         driver.on_status = self._on_status
         # A replica without clients lets the primary serve it in batches.
         driver.core.is_watched = lambda: bool(self._clients.accounts)
@@ -365,18 +378,15 @@ class SharedState:
                     on_started()
                     # After a normal exit from the block, the driver writes a final snapshot.
                     with suppress(asyncio.CancelledError):
-                        await self._keep_sending()
+                        await self._keep_sending(replica)
             raise asyncio.CancelledError
         except UnsupportedLevel as error:
             raise UnsupportedLevel(error.level, error.supported, driver.stored_release) from None
         finally:
-            self.driver = None
-            self.has_quorum = False
-            self._timer.cancel()
-            self._absences.cancel()
+            self._become_stopped()
 
-    async def _keep_sending(self) -> None:
-        self._is_started = True
+    async def _keep_sending(self, replica: _Replica) -> None:
+        replica.is_started = True
         try:
             self.send()
             await self._loop.create_future()
@@ -384,7 +394,7 @@ class SharedState:
             await self._hand_over_locks()
             raise
         finally:
-            self._is_started = False
+            replica.is_started = False
 
     async def _hand_over_locks(self) -> None:
         await self.leases.recall(self._deliver, self._can_commit)
@@ -394,7 +404,7 @@ class SharedState:
                 await asyncio.wait_for(self.driver.commit(*pack(final)), RECALL_SECONDS)
 
     def _can_commit(self) -> bool:
-        return self.has_quorum and self.driver is not None and not self.driver.stopped.is_set()
+        return self.is_available and self.driver is not None and not self.driver.stopped.is_set()
 
     # -- Sending -----------------------------------------------------------------------------------
 
@@ -407,9 +417,12 @@ class SharedState:
         if self._scheduled_send is not None:
             self._scheduled_send.cancel()
             self._scheduled_send = None
-        driver = self.driver
-        if self._in_flight is not None or not (driver and self._is_started and self._is_in_sync):
+        if self._in_flight is not None or not self.phase.is_in_sync:
             return
+        replica = self._replica
+        if replica is None or not replica.is_started:
+            return
+        driver = replica.driver
         if self._must_compact:
             self._must_compact = False
             driver.compact()  # not every release can execute entries of the previous level
@@ -431,7 +444,7 @@ class SharedState:
         # that has passed, or hide an outage, a query could return a section that has expired.
         if state.deadline() <= asked_at:
             self._batches.must_tick = True
-        elif unknown is None and self._is_in_sync and state.daemons.has_majority_announced:
+        elif unknown is None and self.phase.is_in_sync and state.daemons.has_majority_announced:
             for tick in [*batch.ticks]:
                 self._time.bill(batch.payers[tick])
                 self._deliver_or_defer(self.requests.dry_run(batch.ticks.pop(tick)))
@@ -445,14 +458,14 @@ class SharedState:
     def _finish_batch(self, batch: Batch, unknown: CommitUnknown | None) -> None:
         """Settle the batch in flight, and send the next. `unknown` says that it may be lost."""
         self._in_flight = None
-        if not self._is_started:
+        if self._replica is None or not self._replica.is_started:
             return
         if unknown is not None:
             self._clients.notify_all(Closed(0, LOST))
         for answer in self.leases.confirm():
             self._deliver(answer)
-        if not self.has_quorum and self._outage == Code.WRITES_STALLED:
-            self._outage = Code.NO_STATE
+        if self.phase.outage is Code.WRITES_STALLED:
+            self.phase = phases.suspend(self.phase, Code.NO_STATE)  # the stalled write has ended
             self._on_status()
         for waiting in reversed(batch.ticks.values()):
             self.requests.requeue(waiting)  # their TICK came when queries could not be answered
@@ -487,14 +500,19 @@ class SharedState:
             while state.compared:
                 compared = state.compared.popleft()
                 # An old digest may describe a state that has been replaced since.
-                if self._is_in_sync and self.divergence.check(*compared, self._nodes):
+                if self.phase.is_in_sync and self.divergence.check(*compared, self._nodes):
                     self._recover_from_divergence()
-            if batch is not None and batch.ticks and self._is_in_sync and operation in batch.ticks:
+            if (
+                batch is not None
+                and batch.ticks
+                and self.phase.is_in_sync
+                and operation in batch.ticks
+            ):
                 outputs += self.requests.dry_run(batch.ticks.pop(operation))
             self._deliver_or_defer(outputs)
         self._time.bill(None)
         self._clocks.follow(state.context)
-        if self._batches.awaits_announcements and self._is_in_sync:
+        if self._batches.awaits_announcements and self.phase.is_in_sync:
             self._check_announcements()
         if self._clients.unannounced:
             self._clients.unannounced.difference_update(state.connections)
@@ -516,7 +534,7 @@ class SharedState:
         self._level = level
         if previous == NO_LEVEL:
             return
-        if self._is_in_sync:
+        if self.phase.is_in_sync:
             self._log(Level.NOTICE, f"The format level has changed from {previous} to {level}")
         self._must_compact = True
 
@@ -525,7 +543,7 @@ class SharedState:
 
         An old entry may grant a lock to a client that the cluster has since disconnected.
         """
-        if self._is_in_sync:
+        if self.phase.is_in_sync:
             for output in outputs:
                 self._deliver(output)
         else:
@@ -602,7 +620,7 @@ class SharedState:
 
     def _on_stall(self) -> None:
         """Disconnect the clients, because the cluster has probably released what they hold."""
-        if self.has_quorum:
+        if self.is_available:
             self._become_unavailable(Code.WRITES_STALLED)
             self._clients.notify_all(Closed(0, str(Condition(Code.WRITES_STALLED)).encode()))
 
@@ -616,13 +634,12 @@ class SharedState:
             self._become_unavailable(Code.DISK_FAILED)
 
     def _become_out_of_sync(self) -> None:
-        """Stop submitting and delivering. That is no outage by itself, since it is mostly brief."""
-        self._is_in_sync = False
+        """Stop submitting operations and delivering outputs."""
+        self.phase = phases.lose_sync(self.phase)
 
     def _become_in_sync(self) -> None:
         """Bring the clients up to date with what has happened meanwhile, and serve if possible."""
-        self._is_in_sync = True
-        self._outage = Code.NO_STATE
+        self.phase = phases.gain_sync(self.phase)
         self._clocks.resume(self.state.context)
         if not self.state.context.now:
             self._log(Level.WARNING, NEW_STATE)
@@ -655,28 +672,36 @@ class SharedState:
             self._become_unavailable(Code.WRONG_STATE)
             text = f"The state's ID is {state_id}, but ais.state_id is {self.required_state_id}"
             self._log(Level.CRIT, f"{text}: restore the data, or set ais.state_id to the new ID")
-        elif not self.has_quorum:
+        elif not self.is_available:
             self._become_serving()
 
     def _become_serving(self) -> None:
+        """End an outage, and tell the clients."""
+        self.phase = phases.serve(self.phase)
         self._clocks.resume(self.state.context)
-        self.has_quorum = True
         self.leases.serving_since = self._loop.time()
         self._log(Level.NOTICE, f"Serving client requests; nodes: {self._nodes}")
         self._clients.notify_all(QuorumChanged(True))
 
     def _become_unavailable(self, code: Code) -> None:
         """Stop serving, or change the reason for not serving, and refuse what is still unsent."""
-        self._outage = code
+        was_available = self.is_available
+        self.phase = phases.suspend(self.phase, code)
         reason = describe_refusal(code)
         self._clocks.pause()
         self.leases.serving_since = inf
-        if self.has_quorum:
-            self.has_quorum = False
+        if was_available:
             self._log(Level.WARNING, f"Rejecting client requests: {reason.decode()}")
             self._clients.notify_all(QuorumChanged(False))
         self._refuse_unsent(reason)
         self._on_space_available()
+
+    def _become_stopped(self) -> None:
+        """Give up the replica for good. The clients are not told, since the daemon closes them."""
+        self._replica = None
+        self.phase = phases.CatchingUp(self.phase.outage or Code.NO_STATE)
+        self._timer.cancel()
+        self._absences.cancel()
 
     def _refuse_unsent(self, reason: bytes) -> None:
         """Answer TRY_AGAIN to each request that has not been submitted, and so had no effect."""
@@ -703,7 +728,7 @@ class SharedState:
 
     def _is_leader(self) -> bool:
         """Return True if this daemon is in sync and has the lowest node ID."""
-        return self._is_in_sync and self._nodes[:1] == (self.node,)
+        return self.phase.is_in_sync and self._nodes[:1] == (self.node,)
 
     def _schedule_tick(self) -> None:
         """Schedule a TICK for the next deadline, if this daemon is the leader."""
