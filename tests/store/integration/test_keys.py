@@ -21,7 +21,7 @@ from tests.store.support.lab import (
 )
 from unisono import Compacted, Dict, LeaseLost, Put, QuotaExceeded, UsageError, blocking
 from unisono.store.server import watches
-from unisono.store.state import dictionary, tables, timers, watch_history
+from unisono.store.state import dict_table, dictionary, tables, timers, watch_history
 from unisono.testing import Store
 
 
@@ -226,7 +226,9 @@ def test_value_of_another_type_fails_only_its_own_event() -> None:
 def test_large_removals_take_bounded_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(timers, "TIMERS_PER_STEP_MAX", 4)
     monkeypatch.setattr(dictionary, "KEYS_PER_STEP_MAX", 4)
+    monkeypatch.setattr(dict_table, "KEYS_PER_STEP_MAX", 4)
     monkeypatch.setattr(dictionary, "KEYS_PER_COMMAND_MAX", 4)
+    monkeypatch.setattr(dict_table, "KEYS_PER_COMMAND_MAX", 4)
 
     async def work(items: Dict, _cluster: unisono.Cluster) -> None:
         async def fill(ttl: float) -> int:

@@ -12,7 +12,7 @@ from tests.store.support.lab import NAME, Requests, list_events, run_alone
 from unisono import Dict
 from unisono._base.limits import KIB
 from unisono.store.limits import OBJECT_BYTES, QUOTA_BYTES
-from unisono.store.state import commands, dictionary, tables
+from unisono.store.state import commands, dict_table, dictionary, tables
 from unisono.store.state.leases import LeaseTable
 from unisono.store.state.operations import SetQuota
 from unisono.store.wire import payloads
@@ -115,6 +115,7 @@ def test_later_write_makes_no_room_for_an_earlier_one() -> None:
 
 def test_concurrent_prefixes_take_one_revision_each(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dictionary, "KEYS_PER_STEP_MAX", 20)
+    monkeypatch.setattr(dict_table, "KEYS_PER_STEP_MAX", 20)
 
     async def work(items: Dict, _cluster: unisono.Cluster) -> None:
         await items.update({f"{prefix}{n}": n for prefix in "abcde" for n in range(8)})

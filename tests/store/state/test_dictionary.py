@@ -9,7 +9,7 @@ import pytest
 
 from tests.store.support.lab import NAME, Requests, list_events, restore
 from unisono._base.errors import Compacted, UsageError
-from unisono.store.state import dictionary, sorted_list, tables, timers, watch_history
+from unisono.store.state import dict_table, dictionary, sorted_list, tables, timers, watch_history
 from unisono.store.state.catalog import Catalog
 from unisono.store.state.dictionary import DictState
 from unisono.store.state.key_leases import KeyLeases
@@ -274,6 +274,7 @@ def test_publication_leaves_a_long_eviction_to_later_steps(monkeypatch: pytest.M
     log, lease = start_upload(10_000)
     log.call(("put", "second", bytes(2_000), None, lease))
     monkeypatch.setattr(dictionary, "KEYS_PER_COMMAND_MAX", 2)
+    monkeypatch.setattr(dict_table, "KEYS_PER_COMMAND_MAX", 2)
     log.call(("expire", "chunk", -1), ("expire", "second", -1))
     assert len(log.items._items) == 10
     assert log.call(("evict",)) == [True]
@@ -284,6 +285,7 @@ def test_lease_takes_a_bounded_number_of_keys_and_each_only_once(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(dictionary, "KEYS_PER_STEP_MAX", 2)
+    monkeypatch.setattr(dict_table, "KEYS_PER_STEP_MAX", 2)
     log = Requests()
     (lease,) = log.call(("grant", 1), kind="leases")
     results = log.call(*(("put", key, b"1", None, lease) for key in "abac"))

@@ -11,7 +11,14 @@ from tests.store.state.queue_model import WAITING, QueueModel
 from tests.support.cases import fuzzed
 from unisono.replication.levels import LEVELS
 from unisono.store import limits
-from unisono.store.state import job_life, job_queue, job_rows, sorted_list
+from unisono.store.state import (
+    job_admission,
+    job_attempts,
+    job_life,
+    job_queue,
+    job_rows,
+    sorted_list,
+)
 from unisono.store.state.commands import CommandContext
 from unisono.store.state.job_indexes import OVERDUE_JOBS_MAX, JobCounts, JobIndexes, RunningJob
 from unisono.store.state.job_origins import JobOrigins
@@ -216,25 +223,25 @@ BUGS = {
         QueueState,
         "discard",
         "job not in self._rows",
-        "job not in self._rows or self._row(job).lease not in (0, self._context.lease)",
+        "job not in self._rows or self.read_row(job).lease not in (0, self._context.lease)",
     ),
     "purge takes reserved jobs": (QueueState, "purge", "else WAITING", "else (*WAITING, RESERVED)"),
     "dead letter holds its key": (QueueState, "_move_key", "(FAILED, None)", "(None,)"),
     "retry ignores the key": (QueueState, "retry", "if job in self._keys", "if False"),
     "retried job holds no key": (QueueState, "_move_key", "elif old_state == FAILED", "elif False"),
     "purge takes later jobs": (QueueState, "purge", "last.__ge__", "bool"),
-    "successor runs beside its job": (QueueState, "_enqueue_with_key", "state=BLOCKED", ""),
+    "successor runs beside its job": (job_admission, "enqueue_with_key", "state=BLOCKED", ""),
     "running job is replaced": (
-        QueueState,
-        "_enqueue_with_key",
+        job_admission,
+        "enqueue_with_key",
         "row = row._replace(state=BLOCKED)",
         "row = row._replace(state=BLOCKED); waiting = holder",
     ),
     "replacement keeps the ID": (
-        QueueState,
-        "_enqueue_with_key",
-        "row = self._displace(waiting, row)",
-        "self._items[waiting] = value; return [waiting, True]",
+        job_admission,
+        "enqueue_with_key",
+        "row = _displace(table, waiting, row)",
+        "table._items[waiting] = value; return [waiting, True]",
     ),
     "members choose their own jitter": (
         Row,
@@ -242,21 +249,21 @@ BUGS = {
         "hash_job(self.attempt, job)",
         "hash(__import__('os').urandom(8))",
     ),
-    "replaced job starves": (QueueState, "_displace", "old.place or waiting", "0"),
-    "older value runs again": (QueueState, "_end_attempt", "self._find_successor(job)", "False"),
+    "replaced job starves": (job_admission, "_displace", "old.place or waiting", "0"),
+    "older value runs again": (job_attempts, "end", "table.find_successor(job)", "False"),
     "successor waits forever": (QueueState, "_free_key", "== BLOCKED", "is None"),
     "successor skips its delay": (QueueState, "_free_key", "self.timers.find(successor)", "False"),
-    "delay unblocks a successor": (QueueState, "_on_due", "row.state == BLOCKED", "False"),
+    "delay unblocks a successor": (job_attempts, "on_due", "row.state == BLOCKED", "False"),
     "cancelled key keeps a job": (QueueState, "cancel", "reversed(jobs)", "jobs[:1]"),
-    "taking back uses an attempt": (QueueState, "take_back", "_interrupt", "_fail"),
+    "taking back uses an attempt": (QueueState, "take_back", ".interrupt", ".fail"),
     "chosen pauses never end": (job_life, "reschedule", "row.is_last_attempt", "False"),
     "transfer loses dead keys": (QueueState, "index_loaded", '"_keys"', "None"),
     "transfer loses start times": (JobIndexes, "add", "row.started_at", "0"),
     "dead letter outlives its replacement": (QueueState, "replace", "dead=dead", "dead=()"),
     "dead letter outlives a success": (QueueState, "discard", "row.attempt and", "False and"),
-    "dead letter stays": (QueueState, "_end_attempt", "self.retention_ms", "None"),
-    "hanging job moves on": (QueueState, "_on_deadline", "row.is_running", "False"),
-    "hanging job is never charged": (QueueState, "_remove_holdings", "overdue == [job]", "False"),
+    "dead letter stays": (job_attempts, "end", "table.retention_ms", "None"),
+    "hanging job moves on": (job_attempts, "_on_deadline", "row.is_running", "False"),
+    "hanging job is never charged": (job_attempts, "on_lease_ended", "overdue == [job]", "False"),
 }
 
 

@@ -21,7 +21,7 @@ from unisono import Dict, Put, Queue, QuotaExceeded, Set
 from unisono._base.limits import KIB, MIB
 from unisono.replication.levels import LEVELS
 from unisono.store import limits
-from unisono.store.state.collection_types import CounterState
+from unisono.store.state.commands import CommandContext
 from unisono.store.state.dictionary import DictState
 from unisono.store.state.operations import Capacity, ClientWrite, SetQuota
 from unisono.store.wire.keys import EXCLUSIVE_TTL
@@ -259,7 +259,7 @@ def test_follow_up_with_a_key_gains_room_only_at_its_level(
 def test_object_is_not_created_at_the_quota_even_if_its_command_does_not_check(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(CounterState, "_require_room", lambda *_: None)
+    monkeypatch.setattr(CommandContext, "require_room", lambda *_: None)
     log = Requests()
     log.append(SetQuota(0))
     assert log.call(("add", 1), kind="Counter") == ["QuotaExceeded"]

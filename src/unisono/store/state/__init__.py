@@ -71,8 +71,8 @@ The modules
   stored layout. `transactions` spans objects, and `turns` orders those that conflict.
 * `object_table` holds the objects. Each is a `commands.ObjectState`, built from `tracked_values`,
   `tables` and `timers`.
-* The types are `dictionary` (with the `key_` modules and `watch_history`), `job_queue` (with the
-  `job_` modules and `reservations`) and `collection_types`.
+* The types are `dictionary` (with `dict_table`, the `key_` modules and `watch_history`),
+  `job_queue` (with the `job_` modules and `reservations`) and `collection_types`.
 * `store_clock` and `downtime` keep one logical time for all objects, and `view_history` the
   recent views on that clock.
 * `heap` and `containers` concern only this process's memory.

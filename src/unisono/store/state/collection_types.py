@@ -58,7 +58,7 @@ class SetState(ObjectState):
         check_stored_key(member)
         if member in self._items:
             return False
-        self._require_room(self._items.overhead_bytes)
+        self._context.require_room(self._items.overhead_bytes)
         self._items[member] = b""
         return True
 
@@ -129,7 +129,7 @@ class CounterState(ObjectState):
                 raise UsageError(f"amount must be an int, got {type(amount).__name__}")
         if not -AMOUNT_MAX <= min(amounts) <= max(amounts) <= AMOUNT_MAX:
             raise UsageError("amount must be between -2**256 and 2**256")
-        self._require_room(self._context.creation_bytes)
+        self._context.require_room(self._context.creation_bytes)
         _, *values = accumulate(amounts, initial=self._value)
         self._value = values[-1]
         return values
@@ -164,7 +164,7 @@ class CounterState(ObjectState):
         """Set the value if `policy` allows that, and return as `compare` does."""
         verdicts = self.compare(columns)
         for value in select_rows(cast("list[int]", columns[0]), verdicts, policy):
-            self._require_room(self._context.creation_bytes)
+            self._context.require_room(self._context.creation_bytes)
             self._value = value
         return verdicts
 

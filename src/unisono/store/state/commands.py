@@ -87,6 +87,11 @@ class CommandContext(Struct, gc=False):
     is_rehearsal: bool = False
     """Whether the command runs only to see if it would succeed."""
 
+    def require_room(self, growth: int) -> None:
+        """Raise QuotaExceeded if the object is about to grow although the quota is used up."""
+        if growth > 0 and self.is_full:
+            raise QuotaExceeded(self.refusal)
+
 
 class CommandSpec(NamedTuple):
     """A method that `command` has marked."""
@@ -327,16 +332,11 @@ class ObjectState(Tracked):
         error.__cause__ = None
         return Failure(error)
 
-    def _require_room(self, growth: int) -> None:
-        """Raise QuotaExceeded if the object is about to grow although the quota is used up."""
-        if growth > 0 and self._context.is_full:
-            raise QuotaExceeded(self._context.refusal)
-
     def _stage(self, head: bytes) -> None:
         """Keep the first bytes of a value that is too large for one request, until `_unstage`."""
         if type(head) is not bytes or len(head) != HEAD_BYTES:
             raise UsageError("the rows of the import are malformed")
-        self._require_room(HEAD_BYTES)
+        self._context.require_room(HEAD_BYTES)
         vars(self)["_staged"] = head
 
     def _unstage(self, rows: list[Valued]) -> list[Valued]:

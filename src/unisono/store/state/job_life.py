@@ -38,7 +38,7 @@ From level 7, a running job whose deadline passes is *overdue*, and stays with i
 that ends the attempt or dies. A thread cannot be cancelled, so a job that hangs would otherwise
 take one consumer after another.
 
-The functions here only decide. `QueueState._end_attempt` carries their decision out.
+The functions here only decide. `job_attempts.end` carries their decision out.
 """
 
 from msgspec import Struct

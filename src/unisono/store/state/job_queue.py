@@ -4,57 +4,45 @@
 their arguments, and use these parts:
 
 * `job_table`: the storage, the keys, the dead letters and the queries.
+* `job_admission`: adds new jobs.
 * `reservations`: hands ready jobs to consumers.
-* `job_imports`: turns the jobs of an import into rows.
+* `job_attempts`: takes them back when their attempts end.
+* `job_imports`: compares and adds the jobs of an import.
 
 Reservations and counters are not rolled back, so each command validates its arguments before it
 changes anything.
 """
 
-from collections.abc import Sequence
-from functools import partial
-from heapq import nsmallest
 from itertools import chain, islice, takewhile
 from typing import Final
 
-from unisono._base.errors import QuotaExceeded, UsageError
+from unisono._base.errors import UsageError
 from unisono.store import limits
-from unisono.store.state import job_imports, job_life
+from unisono.store.state import job_admission, job_attempts, job_imports, job_life
 from unisono.store.state.commands import clock_query, command, query
-from unisono.store.state.job_life import AttemptEnd, read_row_time
 from unisono.store.state.job_rows import (
     BLOCKED,
-    DELAYED,
     FAILED,
     READY,
     RESERVED,
-    ROW_BYTES,
     WAITING,
     JobOptions,
     Row,
-    hash_job,
     read_ticket,
 )
-from unisono.store.state.job_table import JOB_OVERHEAD_BYTES, JobTable
+from unisono.store.state.job_table import JobTable
 from unisono.store.state.leases import LeaseTable
 from unisono.store.state.operations import Tick
 from unisono.store.state.reservations import Reservations, validate_distinct
-from unisono.store.state.tables import NUMBER_BYTES, KeyTable
-from unisono.store.state.timers import Timer
 from unisono.store.wire.calls import Columns, DumpPage, JobRow, QueueCalls, as_row
 from unisono.store.wire.import_rows import (
     DIFFERENT,
-    NEW,
-    SAME,
-    JobImport,
-    has_value,
     select_rows,
 )
-from unisono.store.wire.keys import StoredKey, validate_key, validate_number, validate_ttl
+from unisono.store.wire.keys import StoredKey, validate_number, validate_ttl
 
 _ERROR_BYTES_AT_QUOTA: Final = 40
 """How much of an error is kept while the store is full. A failure must never be refused."""
-_DEADLINE_PASSED: Final = b"the deadline has passed"
 
 
 def _validate_step(name: str, numbers: list[int]) -> None:
@@ -82,7 +70,7 @@ class QueueState(JobTable):
             values=self._items,
             rows=self._rows,
             keys=self._keys,
-            idempotency_keys=self._idempotency_keys,
+            idempotency_keys=self.idempotency_keys,
             indexes=self.indexes,
             timers=self.timers,
             leases=self.leases,
@@ -93,7 +81,9 @@ class QueueState(JobTable):
     def _put_all(self, values: list[bytes], *columns: list[int]) -> list[int]:
         if any(set(map(type, each)) != {int} or len({*each}) > 1 for each in columns):
             raise UsageError("the jobs have different options")
-        return self._enqueue(values, JobOptions(*(each[0] for each in columns)), is_limited=True)
+        return job_admission.enqueue(
+            self, self._context, values, JobOptions(*(each[0] for each in columns)), is_limited=True
+        )
 
     @command(QueueCalls.put, bulk=_put_all)
     def put(
@@ -101,7 +91,7 @@ class QueueState(JobTable):
     ) -> int:
         """Add a job, and return its ID."""
         options = JobOptions(delay_ms, attempts, backoff_ms, priority)
-        (job,) = self._enqueue([value], options, is_limited=True)
+        (job,) = job_admission.enqueue(self, self._context, [value], options, is_limited=True)
         return job
 
     @command(QueueCalls.follow_up)
@@ -110,7 +100,7 @@ class QueueState(JobTable):
     ) -> int:
         """Add the next step of a job. If a backlog could refuse it, that would never drain."""
         options = JobOptions(delay_ms, attempts, backoff_ms, priority)
-        (job,) = self._enqueue([value], options, is_limited=False)
+        (job,) = job_admission.enqueue(self, self._context, [value], options, is_limited=False)
         return job
 
     @command(QueueCalls.put_with_key)
@@ -125,7 +115,9 @@ class QueueState(JobTable):
     ) -> tuple[int, bool]:
         """Add a job unless one holds `key`. Return the holder's ID, and whether it is new."""
         options = JobOptions(delay_ms, attempts, backoff_ms, priority)
-        return self._enqueue_with_key(key, value, options, is_limited=True)
+        return job_admission.enqueue_with_key(
+            self, self._context, key, value, options, is_limited=True
+        )
 
     @command(QueueCalls.follow_up_with_key)
     def follow_up_with_key(
@@ -139,7 +131,9 @@ class QueueState(JobTable):
     ) -> tuple[int, bool]:
         """Act like `put_with_key`, with the exemptions of `follow_up`."""
         options = JobOptions(delay_ms, attempts, backoff_ms, priority)
-        return self._enqueue_with_key(key, value, options, is_limited=False)
+        return job_admission.enqueue_with_key(
+            self, self._context, key, value, options, is_limited=False
+        )
 
     @command(QueueCalls.replace)
     def replace(
@@ -154,8 +148,8 @@ class QueueState(JobTable):
         """Add a job in place of the waiting one with `key`, and behind one that is reserved."""
         options = JobOptions(delay_ms, attempts, backoff_ms, priority)
         dead = self._list_superseded(key)
-        return self._enqueue_with_key(
-            key, value, options, is_limited=True, replaces=True, dead=dead
+        return job_admission.enqueue_with_key(
+            self, self._context, key, value, options, is_limited=True, replaces=True, dead=dead
         )
 
     @command(QueueCalls.follow_up_and_replace)
@@ -171,111 +165,9 @@ class QueueState(JobTable):
         """Act like `replace`, with the exemptions of `follow_up`."""
         options = JobOptions(delay_ms, attempts, backoff_ms, priority)
         dead = self._list_superseded(key)
-        return self._enqueue_with_key(
-            key, value, options, is_limited=False, replaces=True, dead=dead
+        return job_admission.enqueue_with_key(
+            self, self._context, key, value, options, is_limited=False, replaces=True, dead=dead
         )
-
-    def _enqueue(self, values: list[bytes], options: JobOptions, *, is_limited: bool) -> list[int]:
-        """Add jobs without keys. `is_limited` says whether the queue's own limits apply."""
-        row = self._plan(values, options)
-        if is_limited:
-            self._check_limits(len(values), sum(map(len, values)))
-        return self._add(values, row, options.delay_ms)
-
-    def _enqueue_with_key(
-        self,
-        key: StoredKey,
-        value: bytes,
-        options: JobOptions,
-        *,
-        is_limited: bool,
-        replaces: bool = False,
-        dead: Sequence[int] = (),
-    ) -> tuple[int, bool]:
-        """Add a job with a key. The failed jobs in `dead` are deleted, and leave it their room."""
-        validate_key(key)
-        holders = self._list_holders(key)
-        if holders and not replaces:  # this needs no room, so no limit applies
-            return as_row((holders[0], False))
-        row = self._plan([value], options)
-        packed_key = KeyTable.pack(key)
-        freed = sum(len(self._items[each]) + len(packed_key) for each in dead)
-
-        waiting = None
-        for holder in holders:
-            if self._row(holder).state == RESERVED:
-                row = row._replace(state=BLOCKED)
-            else:
-                waiting = holder
-        if waiting is None:
-            growth = len(value) + len(packed_key) - freed
-            if is_limited and (growth > 0 or not dead):
-                self._check_limits(1 - len(dead), growth)
-        else:
-            growth = len(value) - len(self._items[waiting]) - freed
-            if is_limited and growth > 0:
-                self._check_limits(-len(dead), growth)
-            row = self._displace(waiting, row)
-
-        self._delete_dead(dead)
-        (job,) = self._add([value], row, options.delay_ms)
-        self._keys[job] = packed_key
-        self._hold_key(job, key)
-        return as_row((job, True))
-
-    def _displace(self, waiting: int, row: Row) -> Row:
-        """Delete a waiting job, and return `row` with what its replacement inherits from it.
-
-        The replacement has another ID, or a late acknowledgement of the old job would delete it. It
-        inherits the place, or a key that is put often would never reach the front.
-        """
-        old = self._row(waiting)
-        self._move(waiting, old, None)
-        due_at = old.due_at if old.state == row.state == READY else row.due_at
-        return row._replace(place=old.place or waiting, due_at=due_at)
-
-    def _plan(self, values: list[bytes], options: JobOptions) -> Row:
-        """Return the row for new jobs. Raises UsageError, or QuotaExceeded if the store is full."""
-        if set(map(type, values)) != {bytes}:
-            raise UsageError("the values of a queue must be encoded")
-        validate_ttl(options.delay_ms, 0)
-        validate_ttl(options.backoff_ms, 0)
-        validate_number("attempts", options.attempts, 1, limits.JOB_ATTEMPTS_MAX)
-        validate_number("priority", options.priority, 0, limits.JOB_PRIORITY_MAX)
-        self._require_room(JOB_OVERHEAD_BYTES)
-        return Row(
-            state=DELAYED if options.delay_ms else READY,
-            priority=options.priority,
-            attempts=options.attempts,
-            backoff_ms=options.backoff_ms,
-            due_at=self._context.time + options.delay_ms // 1000,
-            created_at=read_row_time(self._context),
-        )
-
-    def _check_limits(self, count: int, size: int) -> None:
-        """Raise QuotaExceeded unless `count` more jobs fit, whose values and keys have `size`."""
-        if self._jobs_max is None and self._bytes_max is None:
-            return
-        # The limit applies to values, rows and keys, but not to the IDs that they are stored under.
-        stored = self._items.size_bytes + self._rows.size_bytes + self._keys.size_bytes
-        stored -= NUMBER_BYTES * (2 * len(self._items) + len(self._keys))
-        for unit, total, limit in (
-            ("jobs", len(self._items) + count, self._jobs_max),
-            ("bytes", stored + size + ROW_BYTES * count, self._bytes_max),
-        ):
-            if limit is not None and total > limit:
-                raise QuotaExceeded(
-                    f"the queue is full: it would have {total} {unit} (maximum {limit}), "
-                    f"including {self.indexes.counts[FAILED]} dead letters"
-                )
-
-    def _add(self, values: list[bytes], row: Row, timer_ms: int) -> list[int]:
-        """Add jobs with a row from `_plan`, and return their IDs. This cannot fail."""
-        jobs = self.append(values, row)
-        if timer_ms:
-            for job in jobs:
-                self.timers.set(job, timer_ms, self._context.token_base)
-        return jobs
 
     # -- operators ---------------------------------------------------------------------------------
 
@@ -298,7 +190,7 @@ class QueueState(JobTable):
         for name, limit in ("jobs_max", jobs_max), ("bytes_max", bytes_max):
             if limit is not None:
                 validate_number(name, limit, 0)
-        self._require_room(self._context.creation_bytes)
+        self._context.require_room(self._context.creation_bytes)
         self._jobs_max = jobs_max
         self._bytes_max = bytes_max
         if retention_ms == self.retention_ms:  # or each start of a program would prolong it
@@ -318,7 +210,7 @@ class QueueState(JobTable):
         validate_number("the job's ID", job, 0)
         if job not in self._rows:
             return False
-        row = self._row(job)
+        row = self.read_row(job)
         if row.state != FAILED:
             return False
         if job in self._keys and (self._key(job) in self._key_holders or self._is_superseded(job)):
@@ -331,7 +223,7 @@ class QueueState(JobTable):
             crashes=0,
             is_settled=False,
         )
-        self._move(job, row, fresh)
+        self.move(job, row, fresh)
         return True
 
     def _discard_all(self, jobs: list[int]) -> list[bool]:
@@ -345,7 +237,7 @@ class QueueState(JobTable):
         has_keys = bool(self._keys)
         if has_keys:
             for job in jobs:
-                self._delete_superseded(job)
+                self.delete_superseded(job)
         if self._imported:
             self._imported.delete_many([job for job in jobs if job in self._imported])
         self.indexes.remove_tickets(lease, tickets)
@@ -367,16 +259,16 @@ class QueueState(JobTable):
         validate_number("the job's ID", job, 0)
         if job not in self._rows:
             return False
-        row = self._row(job)
+        row = self.read_row(job)
         if row.attempt and row.state != FAILED:  # it has succeeded, possibly after it had returned
-            self._delete_superseded(job)
-        self._move(job, row, None)
+            self.delete_superseded(job)
+        self.move(job, row, None)
         return True
 
     def is_unsettled(self, job: int) -> bool:
         """Return True if a job exists, and no transaction has decided its outcome."""
         validate_number("the job's ID", job, 0)
-        return job in self._rows and not self._row(job).is_settled
+        return job in self._rows and not self.read_row(job).is_settled
 
     @command(QueueCalls.bury)
     def bury(self, job: int, error: bytes) -> bool:
@@ -384,10 +276,10 @@ class QueueState(JobTable):
         error = self._trim_error(error)
         if not self.is_unsettled(job):
             return False
-        row = self._row(job)
+        row = self.read_row(job)
         context = self._context
         ending = job_life.bury(row, error, context.time, is_rehearsal=context.is_rehearsal)
-        self._end_attempt(job, row, ending)
+        job_attempts.end(self, job, row, ending)
         return True
 
     @command(QueueCalls.cancel)
@@ -395,9 +287,9 @@ class QueueState(JobTable):
         """Delete what `_find_jobs` returns, and tell any consumer. Return False if that is none."""
         jobs = self._find_jobs(job, key)
         for each in reversed(jobs):
-            row = self._row(each)
+            row = self.read_row(each)
             self._notify_holder(row)
-            self._move(each, row, None)
+            self.move(each, row, None)
         return bool(jobs)
 
     @command(QueueCalls.take_back)
@@ -407,11 +299,11 @@ class QueueState(JobTable):
         if not jobs:
             return False
         holder = jobs[0]
-        row = self._row(holder)
+        row = self.read_row(holder)
         if row.state != RESERVED:
             return False
         self._notify_holder(row)
-        self._interrupt(holder, b"it was taken back from its consumer")
+        job_attempts.interrupt(self, self._context, holder, b"it was taken back from its consumer")
         return True
 
     def _notify_holder(self, row: Row) -> None:
@@ -436,7 +328,7 @@ class QueueState(JobTable):
         has_more = any(found)
         self._context.keys_swept += len(jobs)
         for job in jobs:
-            self._move(job, self._row(job), None)
+            self.move(job, self.read_row(job), None)
         return as_row((len(jobs), last if has_more else None))
 
     # -- exports and imports -----------------------------------------------------------------------
@@ -458,30 +350,7 @@ class QueueState(JobTable):
     @query(QueueCalls.compare)
     def compare(self, columns: Columns) -> bytes:
         """Compare each job with its original, if that is still here, and with its key's holder."""
-        return bytes(map(self._compare_job, self._read_jobs(columns)))
-
-    def _read_jobs(self, columns: Columns) -> list[JobImport]:
-        return job_imports.read_jobs(columns, allows_idempotency_keys=self._is_at_level_7)
-
-    def _compare_job(self, job: JobImport) -> int:
-        """Return the verdict of `import_rows` on a job. Raises UsageError."""
-        if job.key is not None:
-            validate_key(job.key)
-        if job.interruptions > job.attempt:
-            raise UsageError("a job cannot have more interruptions than attempts")
-        if self._has_original(job):
-            return SAME
-        holders = [] if job.key is None or job.is_dead else self._list_holders(job.key)
-        if holders:
-            return SAME if has_value(job, self._items[holders[-1]]) else DIFFERENT
-        return DIFFERENT if job.may_be_imported else NEW
-
-    def _has_original(self, job: JobImport) -> bool:
-        """Return True if the job that was exported is itself still in this queue."""
-        value = self._items.read(job.id)
-        if not (value and has_value(job, value) and self._row(job.id).created_at == job.created_at):
-            return False
-        return job.idempotency_key in (b"", self._idempotency_keys.find(job.id))
+        return job_imports.compare(self, job_imports.read_jobs(self, columns))
 
     @command(QueueCalls.stage)
     def stage(self, head: bytes) -> None:
@@ -491,50 +360,17 @@ class QueueState(JobTable):
     @command(QueueCalls.restore)
     def restore(self, columns: Columns, policy: str, old_marks: bytes, marks: bytes) -> bytes:
         """Add the jobs that `policy` selects, move the marks, and return as `compare` does."""
-        jobs = self._unstage(self._read_jobs(columns))
-        verdicts = bytes(map(self._compare_job, jobs))
+        jobs = self._unstage(job_imports.read_jobs(self, columns))
+        verdicts = job_imports.compare(self, jobs)
         job_imports.validate_batch(jobs, marks)
         # After a batch that has failed, or beside another run, jobs would be lost or added twice.
         if old_marks != self.import_marks:
             raise UsageError("another import has changed the queue, or it has been deleted")
         if policy == "fail" and DIFFERENT in verdicts:
             return verdicts
-        jobs = select_rows(jobs, verdicts, policy)
-        self._require_room(JOB_OVERHEAD_BYTES * len(jobs))
-        if jobs:
-            self._check_limits(len(jobs), sum(len(x.value) + len(x.key or "") for x in jobs))
-        for alike in job_imports.group_alike(jobs):
-            numbers = self._restore_alike(alike)
-            if self._is_at_level_7:
-                for number, original in zip(numbers, alike, strict=True):
-                    self._idempotency_keys.keep(number, original)
+        job_imports.restore(self, self._context, select_rows(jobs, verdicts, policy))
         vars(self)["import_marks"] = marks
         return verdicts
-
-    def _restore_alike(self, jobs: list[JobImport]) -> list[int]:
-        """Add a run from `job_imports.group_alike`, and return the new IDs."""
-        first = jobs[0]
-        values = [job.value for job in jobs]
-        options = job_imports.read_options(first)
-        if first.key is not None and not first.is_dead and first.key in self._key_holders:
-            number, _ = self._enqueue_with_key(
-                first.key, first.value, options, is_limited=False, replaces=True
-            )
-            return [number]
-        row = job_imports.restore_progress(self._plan(values, options), first)
-        timer_ms = options.delay_ms
-        if first.is_dead and self.retention_ms:
-            timer_ms = min(first.delay_ms or self.retention_ms, self.retention_ms)
-        numbers = self._add(values, row, timer_ms)
-        if first.key is not None:
-            (number,) = numbers
-            packed_key = KeyTable.pack(first.key)
-            self._keys[number] = packed_key
-            if first.is_dead:
-                self._reindex(self.indexes.add_dead, self.indexes.remove_dead, packed_key, number)
-            else:
-                self._hold_key(number, first.key)
-        return numbers
 
     # -- consumers: beginning an attempt -----------------------------------------------------------
 
@@ -620,7 +456,7 @@ class QueueState(JobTable):
         job = self.indexes.tickets.get(self._context.lease, {}).get(ticket)
         if not job:
             return
-        row = self._row(job)
+        row = self.read_row(job)
         if not row.is_running:
             self._rows[job] = row._replace(is_running=True).encode()
             self.timers.set(job, deadline_ms, self._context.token_base)
@@ -636,11 +472,11 @@ class QueueState(JobTable):
         validate_ttl(delay_ms, 0)
         job = self._close_ticket(ticket)
         if job:
-            row = self._row(job)
+            row = self.read_row(job)
             ending = job_life.release(
                 row, error, self._context.time, delay_ms=delay_ms, keeps_place=keeps_place
             )
-            self._end_attempt(job, row, ending)
+            job_attempts.end(self, job, row, ending)
 
     @command(QueueCalls.fail)
     def fail(self, ticket: int, error: bytes, is_interrupted: bool) -> None:
@@ -650,9 +486,9 @@ class QueueState(JobTable):
         if not job:
             return
         if is_interrupted:
-            self._interrupt(job, error)
+            job_attempts.interrupt(self, self._context, job, error)
         else:
-            self._fail(job, error)
+            job_attempts.fail(self, self._context, job, error)
 
     @command(QueueCalls.reschedule)
     def reschedule(self, ticket: int, error: bytes, pause_ms: int | None) -> None:
@@ -662,9 +498,9 @@ class QueueState(JobTable):
             validate_ttl(pause_ms, 0)
         job = self._close_ticket(ticket)
         if job:
-            row = self._row(job)
+            row = self.read_row(job)
             ending = job_life.reschedule(row, error, self._context.time, pause_ms=pause_ms)
-            self._end_attempt(job, row, ending)
+            job_attempts.end(self, job, row, ending)
 
     @command(QueueCalls.postpone)
     def postpone(self, ticket: int, error: bytes) -> None:
@@ -675,8 +511,8 @@ class QueueState(JobTable):
         error = self._trim_error(error)
         job = self._close_ticket(ticket)
         if job:
-            row = self._row(job)
-            self._end_attempt(job, row, job_life.postpone(job, row, error, self._context.time))
+            row = self.read_row(job)
+            job_attempts.end(self, job, row, job_life.postpone(job, row, error, self._context.time))
 
     def _close_ticket(self, ticket: int) -> int:
         """Withdraw any notice about a ticket of the caller, and return its job or else 0."""
@@ -690,60 +526,10 @@ class QueueState(JobTable):
         size = _ERROR_BYTES_AT_QUOTA if self._context.is_full else limits.JOB_ERROR_BYTES_MAX
         return error[:size]
 
-    def _fail(self, job: int, error: bytes) -> None:
-        row = self._row(job)
-        self._end_attempt(job, row, job_life.fail(job, row, error, self._context.time))
-
-    def _interrupt(self, job: int, error: bytes) -> None:
-        row = self._row(job)
-        self._end_attempt(job, row, job_life.interrupt(job, row, error, self._context.time))
-
-    def _end_attempt(self, job: int, old: Row, ending: AttemptEnd) -> None:
-        """Carry out what `job_life` has decided for a job whose current row is `old`."""
-        row = ending.row
-        if ending.is_failure and old.started_at:  # the image must stay as it is below level 6
-            vars(self)["failures"] = self.failures + 1
-        if not ending.keeps_place:
-            self.last_id += 1
-            row = row._replace(place=self.last_id)
-
-        if self._find_successor(job):  # another attempt could overwrite its work with older data
-            self._move(job, old, None)
-        elif ending.pause_ms is None:
-            self._move(job, old, row.unreserved(FAILED), self.retention_ms)
-        elif ending.pause_ms:
-            self._move(job, old, row.unreserved(DELAYED), ending.pause_ms)
-        else:
-            self._move(job, old, row.unreserved(READY))
-
     # -- timers and leases -------------------------------------------------------------------------
 
     def _advance_timers(self, tick: Tick, member: str, tick_id: int) -> None:
-        self._on_due(self.timers.advance(tick, member, tick_id))
-
-    def _on_due(self, due: list[tuple[Timer, int]]) -> None:
-        """Handle the timers that have run out. What one means depends on the state of its job."""
-        for timer, job in due:
-            if job not in self._rows:  # an earlier timer of this step has deleted it as superseded
-                continue
-            row = self._row(job)
-            if row.state == RESERVED:
-                self._on_deadline(job, row)
-            elif row.is_superseded:
-                self._delete_superseded(job)
-            elif row.state == BLOCKED:  # its delay is over, but the job ahead of it is still there
-                self._move(job, row, row)
-            elif row.state != FAILED:
-                self._move(job, row, row.unreserved(READY))
-            elif timer == self.timers.find(job):  # a step of `_apply_retention` may have reset it
-                self._on_retention(job, row)
-
-    def _on_deadline(self, job: int, row: Row) -> None:
-        if row.is_running and self._is_at_level_7:
-            late = row.failed(_DEADLINE_PASSED, self._context.time)
-            self._move(job, row, late._replace(is_overdue=True))
-        else:
-            self._fail(job, _DEADLINE_PASSED)
+        job_attempts.on_due(self, self._context, self.timers.advance(tick, member, tick_id))
 
     def list_leases(self) -> list[int]:
         """Return the leases that have reserved jobs."""
@@ -754,16 +540,4 @@ class QueueState(JobTable):
         return lease in self.indexes.tickets
 
     def _remove_holdings(self, lease: int, count_max: int) -> int:
-        """End the attempts of a consumer whose lease has ended."""
-        held = self.indexes.tickets.get(lease, {}).values()
-        jobs = nsmallest(count_max, held)
-        # A job that freezes its process makes the others there overdue too. Among several, none is
-        # to blame yet: as after a crash, the pauses of their interruptions will separate them.
-        overdue = [x for x in held if self._row(x).is_overdue] if self.indexes.overdue else []
-        # In an unchanging order, the jobs behind one that kills its consumers would never begin.
-        for job in sorted(jobs, key=partial(hash_job, self.last_id)):
-            if overdue == [job]:
-                self._fail(job, _DEADLINE_PASSED)
-            else:
-                self._interrupt(job, b"the consumer's lease has ended")
-        return len(jobs)
+        return job_attempts.on_lease_ended(self, self._context, lease, count_max)

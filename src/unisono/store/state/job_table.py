@@ -20,7 +20,7 @@ from itertools import chain, groupby, islice, takewhile
 from math import ceil
 from typing import Final
 
-from unisono._base.errors import UsageError
+from unisono._base.errors import QuotaExceeded, UsageError
 from unisono.store import limits
 from unisono.store.state.commands import ObjectState, Ts, clock_query, query
 from unisono.store.state.idempotency_keys import IdempotencyKeys
@@ -31,6 +31,7 @@ from unisono.store.state.job_rows import (
     FAILED,
     READY,
     RESERVED,
+    ROW_BYTES,
     STATE_OFFSET,
     WAITING,
     Row,
@@ -65,7 +66,7 @@ class JobTable(ObjectState):
     The names and the order of the attributes outside `__slots__` are part of the stored image.
     """
 
-    __slots__ = ("_idempotency_keys", "indexes")
+    __slots__ = ("idempotency_keys", "indexes")
     kind = QueueCalls.kind
     timers: Timers[int]
     failures = 0
@@ -96,7 +97,7 @@ class JobTable(ObjectState):
         self._jobs_max: int | None = None
         self._bytes_max: int | None = None
         self.indexes = JobIndexes()
-        self._idempotency_keys = IdempotencyKeys(self._imported, self._rows, leases)
+        self.idempotency_keys = IdempotencyKeys(self._imported, self._rows, leases)
 
     def measure(self) -> int:
         """Return the approximate memory of the jobs and their timers."""
@@ -109,7 +110,7 @@ class JobTable(ObjectState):
         """Assert that the size, the indexes and the timers agree with the rows."""
         for part in self._items, self._rows, self._keys, self._key_holders, self.timers:
             part.check_invariants()
-        rows = {job: self._row(job) for job in self._rows}
+        rows = {job: self.read_row(job) for job in self._rows}
         indexes = self.indexes
         for state in range(len(JOB_STATES)):
             expected = {job for job, row in rows.items() if row.state == state}
@@ -152,7 +153,7 @@ class JobTable(ObjectState):
     def _check_keys(self, rows: dict[int, Row]) -> None:
         keys = {job: self._key(job) for job in self._keys}
         live = {job: key for job, key in keys.items() if rows[job].state != FAILED}
-        lines = {key: self._list_holders(key) for key in self._key_holders}
+        lines = {key: self.list_holders(key) for key in self._key_holders}
         assert live == {job: key for key, line in lines.items() for job in line}, (
             "two jobs would share a key, or a key would never be free again"
         )
@@ -180,7 +181,7 @@ class JobTable(ObjectState):
             jobs = [*map(NumberTable.unpack, run)]
             if state == RESERVED or any(place):
                 for job in jobs:
-                    self.indexes.add(job, self._row(job))
+                    self.indexes.add(job, self.read_row(job))
             else:
                 self.indexes.add_many(state, priority, jobs)
 
@@ -190,12 +191,12 @@ class JobTable(ObjectState):
             job = NumberTable.unpack(entry)
             if self._rows[job][STATE_OFFSET] == FAILED:
                 self.indexes.add_dead(entry[NUMBER_BYTES:], job)
-                if self._row(job).is_superseded:
+                if self.read_row(job).is_superseded:
                     self.indexes.superseded.add(job)
 
     def describe(self, clock_ms: float, job: int) -> JobRecord:
         """Return all that is known about a job."""
-        row = self._row(job)
+        row = self.read_row(job)
         return JobRecord(
             id=job,
             value=self._items[job],
@@ -215,8 +216,8 @@ class JobTable(ObjectState):
             failed_at=row.failed_at,
             timer_ms=self._find_remaining_ms(clock_ms, job, row),
             holder=as_row(find_holder(self.leases.table, row.lease)) if row.lease else None,
-            successor=self._find_successor(job) if row.lease else None,
-            idempotency_key=self._idempotency_keys.find(job) if self._is_at_level_7 else b"",
+            successor=self.find_successor(job) if row.lease else None,
+            idempotency_key=self.idempotency_keys.find(job) if self.is_at_level_7 else b"",
         )
 
     def _find_remaining_ms(self, clock_ms: float, job: int, row: Row) -> int | None:
@@ -228,7 +229,7 @@ class JobTable(ObjectState):
         return None if timer is None else ceil(timer.remaining_ms(clock_ms))
 
     @property
-    def _is_at_level_7(self) -> bool:
+    def is_at_level_7(self) -> bool:
         """Whether the cluster is. Ticks and queries have no `CommandContext.level` to ask."""
         return self.leases.table.job_origins.is_active
 
@@ -236,7 +237,7 @@ class JobTable(ObjectState):
         """Count the jobs, without visiting them."""
         ready, delayed, reserved, dead, blocked = self.indexes.counts
         lanes = self.indexes.list_lanes(READY) if ready else ()
-        times = [self._row(self.indexes.find_job(next(lane))).due_at for lane in lanes]
+        times = [self.read_row(self.indexes.find_job(next(lane))).due_at for lane in lanes]
         oldest = self.indexes.find_oldest()
         overdue: tuple[RunningJob, ...] = ()
         if self.indexes.overdue:
@@ -254,7 +255,7 @@ class JobTable(ObjectState):
         )
 
     def _describe_running(self, job: int) -> RunningJob:
-        row = self._row(job)
+        row = self.read_row(job)
         return RunningJob(row.started_at, job, row.lease)
 
     def export(self) -> Iterator[dict[str, object]]:
@@ -275,25 +276,50 @@ class JobTable(ObjectState):
                 record |= JobHolder(*job.holder)._asdict() | {"started_at": job.started_at or None}
             yield record
 
-    def _row(self, job: int) -> Row:
+    # -- single jobs -------------------------------------------------------------------------------
+
+    def has_job(self, job: int) -> bool:
+        """Return True if a job exists, in any state."""
+        return job in self._rows
+
+    def read_row(self, job: int) -> Row:
+        """Return the row of a job that exists."""
         return Row.decode(self._rows[job])
+
+    def read_value(self, job: int) -> bytes:
+        """Return the value of a job that exists."""
+        return self._items[job]
+
+    def find_value(self, job: int) -> bytes | None:
+        """Return the value of a job, or None if there is no such job."""
+        return self._items.read(job)
 
     # -- keys --------------------------------------------------------------------------------------
 
     def _key(self, job: int) -> StoredKey:
         return KeyTable.unpack(self._keys[job])
 
-    def _list_holders(self, key: StoredKey) -> list[int]:
+    def list_holders(self, key: StoredKey) -> list[int]:
         """Return the job that holds a key and its successor, as far as they exist."""
         data = self._key_holders.read(key) or b""
         return [NumberTable.unpack(data[at:]) for at in range(0, len(data), NUMBER_BYTES)]
 
-    def _find_successor(self, job: int) -> int | None:
+    def find_successor(self, job: int) -> int | None:
         """Return the job that is blocked behind this one. Only the holder of a key can have one."""
         if job not in self._keys:
             return None
-        holders = self._list_holders(self._key(job))
+        holders = self.list_holders(self._key(job))
         return holders[1] if len(holders) > 1 and holders[0] == job else None
+
+    def add_key(self, job: int, key: StoredKey, packed_key: bytes) -> None:
+        """Give a new job its key, which it holds or else waits for as the successor."""
+        self._keys[job] = packed_key
+        self._hold_key(job, key)
+
+    def add_dead_key(self, job: int, packed_key: bytes) -> None:
+        """Give a new dead letter its key, which it does not hold."""
+        self._keys[job] = packed_key
+        self._reindex(self.indexes.add_dead, self.indexes.remove_dead, packed_key, job)
 
     def _hold_key(self, job: int, key: StoredKey) -> None:
         """Make a job the holder of its key, or else the holder's successor."""
@@ -301,13 +327,13 @@ class JobTable(ObjectState):
 
     def _free_key(self, job: int, key: StoredKey) -> None:
         """Undo `_hold_key`, and let any successor begin once its own delay has passed."""
-        others = [each for each in self._list_holders(key) if each != job]
+        others = [each for each in self.list_holders(key) if each != job]
         if not others:
             del self._key_holders[key]
             return
         (successor,) = others
         self._key_holders[key] = NumberTable.pack(successor)
-        if (row := self._row(successor)).state == BLOCKED:
+        if (row := self.read_row(successor)).state == BLOCKED:
             self._reindex(self.indexes.remove, self.indexes.add, successor, row)
             self._store(
                 successor, row._replace(state=DELAYED if self.timers.find(successor) else READY)
@@ -330,6 +356,23 @@ class JobTable(ObjectState):
             self._hold_key(job, KeyTable.unpack(packed_key))
 
     # -- changes -----------------------------------------------------------------------------------
+
+    def check_limits(self, count: int, size: int) -> None:
+        """Raise QuotaExceeded unless `count` more jobs fit, whose values and keys have `size`."""
+        if self._jobs_max is None and self._bytes_max is None:
+            return
+        # The limit applies to values, rows and keys, but not to the IDs that they are stored under.
+        stored = self._items.size_bytes + self._rows.size_bytes + self._keys.size_bytes
+        stored -= NUMBER_BYTES * (2 * len(self._items) + len(self._keys))
+        for unit, total, limit in (
+            ("jobs", len(self._items) + count, self._jobs_max),
+            ("bytes", stored + size + ROW_BYTES * count, self._bytes_max),
+        ):
+            if limit is not None and total > limit:
+                raise QuotaExceeded(
+                    f"the queue is full: it would have {total} {unit} (maximum {limit}), "
+                    f"including {self.indexes.counts[FAILED]} dead letters"
+                )
 
     def append(self, values: list[bytes], row: Row) -> list[int]:
         """Add jobs that have the same row, and return their IDs, which rise across restores."""
@@ -356,7 +399,7 @@ class JobTable(ObjectState):
         self._journal.undo.append((undo, *arguments))
         change(*arguments)
 
-    def _move(self, job: int, old: Row, new: Row | None, timer_ms: int | None = None) -> None:
+    def move(self, job: int, old: Row, new: Row | None, timer_ms: int | None = None) -> None:
         """Take a job to another state, with a new timer or none. Without a new row, delete it.
 
         This keeps the indexes, the lease and the key in step. Only reservations and their
@@ -378,6 +421,10 @@ class JobTable(ObjectState):
         if job == self._retention_cursor:
             self._move_cursor(next(self._list_failed(job), 0))
 
+    def count_failure(self) -> None:
+        """Add one to `failures`."""
+        vars(self)["failures"] = self.failures + 1
+
     def _set_timer(self, job: int, timer_ms: int | None, *, is_superseded: bool) -> None:
         if is_superseded:  # its timer continues the deletion of the dead letters with its key
             timer_ms = _NEXT_STEP_MS
@@ -387,29 +434,29 @@ class JobTable(ObjectState):
 
     def _list_superseded(self, key: StoredKey, highest: int = UNSET) -> list[int]:
         """Return the latest dead letters whose retry would undo the work of a newer job."""
-        if not (self.indexes.counts[FAILED] and self._is_at_level_7):
+        if not (self.indexes.counts[FAILED] and self.is_at_level_7):
             return []
         validate_key(key)
         dead = self.indexes.list_dead(KeyTable.pack(key), highest)
         return [*islice(dead, _SUPERSEDED_PER_JOB_MAX)]
 
-    def _delete_superseded(self, job: int) -> None:
+    def delete_superseded(self, job: int) -> None:
         """Begin or continue to delete the dead letters that have a job's key, up to its own ID."""
         if job in self._keys:
-            self._delete_dead(self._list_superseded(self._key(job), job))
+            self.delete_dead(self._list_superseded(self._key(job), job))
 
-    def _delete_dead(self, jobs: Sequence[int]) -> None:
+    def delete_dead(self, jobs: Sequence[int]) -> None:
         """Delete descending failed jobs that have one key, and have the older ones follow."""
         if jobs:
             self._mark_superseded(self._keys[jobs[-1]], jobs[-1] - 1)
         for job in jobs:
-            self._move(job, self._row(job), None)
+            self.move(job, self.read_row(job), None)
 
     def _mark_superseded(self, packed_key: bytes, highest: int) -> None:
         """Mark the latest dead letter with a key, up to an ID, as the next to be deleted."""
         if job := next(self.indexes.list_dead(packed_key, highest), None):
-            row = self._row(job)
-            self._move(job, row, row._replace(is_superseded=True))
+            row = self.read_row(job)
+            self.move(job, row, row._replace(is_superseded=True))
 
     def _is_superseded(self, job: int) -> bool:
         """Return True if a dead letter, or a later one with its key, has that mark."""
@@ -431,14 +478,14 @@ class JobTable(ObjectState):
             self._set_timer(job, self.retention_ms, is_superseded=job in self.indexes.superseded)
         self._move_cursor(following)
 
-    def _on_retention(self, job: int, row: Row) -> None:
+    def on_retention(self, job: int, row: Row) -> None:
         """Handle the timer of a dead letter, which deletes it unless the retention has changed."""
         if job == self._retention_cursor:
             self._apply_retention(job)
         elif 0 < self._retention_cursor < job:  # its timer is that of an earlier retention
             self.timers.set(job, self.retention_ms, self._context.token_base)
         else:
-            self._move(job, row, None)
+            self.move(job, row, None)
 
     def _move_cursor(self, job: int) -> None:
         """Have the timer of a dead letter start the next step, or end the steps if `job` is 0."""
@@ -477,7 +524,7 @@ class JobTable(ObjectState):
             return [job] if job is not None and job in self._rows else []
         validate_key(key)
         dead = self.indexes.find_dead(KeyTable.pack(key))
-        return self._list_holders(key) or ([dead] if dead else [])
+        return self.list_holders(key) or ([dead] if dead else [])
 
     @clock_query(QueueCalls.list_)
     def list_page(self, clock_ms: float, start: int, state: str | None) -> JobPage:
