@@ -364,8 +364,9 @@ def test_a_store_at_level_6_takes_what_it_can_hold_and_refuses_the_rest(source, 
 STOPPED_EXPORT = """
 import os, sys
 from unisono.store.wire.export_files import ExportFile
+from unisono.store.wire.calls import DumpPage
 file = ExportFile(sys.argv[1])
-file.write("d", "Dict", ([["k", b"\\x01", None, 0]] * 1000, None, 1, {}), None)
+file.write("d", "Dict", DumpPage([["k", b"\\x01", None, 0]] * 1000, None, 1, {}), None)
 os.kill(os.getpid(), int(sys.argv[2]))
 """
 

@@ -160,7 +160,7 @@ def list_events(state: Any) -> list[Any]:
     events, after = [], state.history._compacted
     while after < state.history.revision:
         group = state.history.read_group(after)
-        events += group.list_events()
+        events += group.select("", 0)
         after = group.last
     return events
 

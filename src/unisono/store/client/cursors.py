@@ -13,7 +13,7 @@ of the keys. That release takes our cursors for those of other keys, so it skips
 import re
 from collections.abc import Iterator
 from itertools import groupby
-from operator import itemgetter
+from operator import attrgetter
 from typing import Final, TypeAlias
 from zlib import crc32
 
@@ -74,7 +74,7 @@ class Cursors:
         The page begins at `start`, and has all events up to revision `last`.
         """
         after, skip = start
-        for revision, group in groupby(events, itemgetter(3)):
+        for revision, group in groupby(events, attrgetter("revision")):
             own = [*group]
             for count, event in enumerate(own, 1 + (skip if revision == after + 1 else 0)):
                 is_last = event is own[-1] and revision <= last

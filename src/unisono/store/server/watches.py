@@ -20,7 +20,7 @@ from unisono.store.state.job_indexes import JobIndexes
 from unisono.store.state.job_queue import QueueState
 from unisono.store.state.job_rows import READY
 from unisono.store.state.watch_history import WatchHistory
-from unisono.store.wire.calls import RawEvent, as_row
+from unisono.store.wire.calls import EventPage, RawEvent, to_wire
 from unisono.store.wire.keys import OneKey, Selection, measure_key
 
 PROGRESS_REPORTS_PER_HISTORY: Final = 8
@@ -236,18 +236,7 @@ class ForgottenDicts:
         return self._turns.get((name, after), after)
 
 
-class Page(NamedTuple):
-    """Some events, and the position that follows them."""
-
-    events: list[RawEvent]
-    after: int
-    """The last revision that has been reported completely."""
-    skip: int
-    """How many events of the next revision have been reported, if it takes several pages."""
-    is_current: bool
-
-
-def read_changes(history: WatchHistory, keys: Selection, after: int, skip: int) -> Page:
+def read_changes(history: WatchHistory, keys: Selection, after: int, skip: int) -> EventPage:
     """Return the events that follow a position. Raises Compacted."""
     history.require(after)
     after = max(after, history.first_revision)
@@ -262,13 +251,13 @@ def read_changes(history: WatchHistory, keys: Selection, after: int, skip: int) 
             break
         events += selected
         after, skip, size = group.last, 0, size + group.size
-    return Page([*map(as_row, events)], after, skip, after == history.revision)
+    return EventPage([*map(to_wire, events)], after, skip, after == history.revision)
 
 
 def _count_fitting(events: list[RawEvent]) -> int:
     size = 0
-    for count, (_, key, value, _) in enumerate(events, 1):
-        if (size := size + measure_key(key) + len(value or b"")) >= KEY_PAGE_BYTES:
+    for count, event in enumerate(events, 1):
+        if (size := size + measure_key(event.key) + len(event.value or b"")) >= KEY_PAGE_BYTES:
             return count
     return len(events)
 

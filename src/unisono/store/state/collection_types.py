@@ -8,7 +8,16 @@ from unisono._base.errors import UsageError
 from unisono.store.state.commands import ObjectState, clock_query, command, query
 from unisono.store.state.leases import LeaseTable
 from unisono.store.state.tables import KeyTable
-from unisono.store.wire.calls import Columns, CounterCalls, DumpPage, ScanPage, SetCalls, as_row
+from unisono.store.wire.calls import (
+    Columns,
+    CounterCalls,
+    DumpPage,
+    ScanPage,
+    SetCalls,
+    Wire,
+    from_wire,
+    to_wire,
+)
 from unisono.store.wire.import_rows import DIFFERENT, NEW, SAME, read_rows, select_rows
 from unisono.store.wire.keys import (
     StoredKey,
@@ -42,10 +51,11 @@ class SetState(ObjectState):
         return len(self._items)
 
     @query(SetCalls.scan)
-    def scan(self, prefix: str, start: StoredKey) -> ScanPage[StoredKey]:
-        """Return a page of elements, the start of the next page or None, and 0 for a revision."""
+    def scan(self, prefix: str, start: StoredKey) -> Wire[ScanPage[StoredKey]]:
+        """Return a page of elements. A `Set` has no revisions."""
         check_stored_key(start)
-        return as_row((*self._items.read_page(check_prefix(prefix), start), 0))
+        members, following = self._items.read_page(check_prefix(prefix), start)
+        return to_wire(ScanPage(members, following, revision=0))
 
     def _add_all(self, members: list[StoredKey]) -> list[bool]:
         if not {*map(type, members)} <= {str, bytes} or self._context.is_full:
@@ -77,10 +87,11 @@ class SetState(ObjectState):
         self._items = KeyTable(self._journal)
 
     @clock_query(SetCalls.dump)
-    def dump(self, _clock_ms: float, start: StoredKey | None) -> DumpPage:
+    def dump(self, _clock_ms: float, start: StoredKey | None) -> Wire[DumpPage]:
         """Return a page of elements."""
-        found, following, _ = self.scan("", start or "")
-        return as_row(([[each] for each in found], following, len(self._items), {}))
+        page = from_wire(ScanPage, self.scan("", start or ""))
+        rows = [[each] for each in page.rows]
+        return to_wire(DumpPage(rows, page.following, len(self._items), limits={}))
 
     @query(SetCalls.compare)
     def compare(self, columns: Columns) -> bytes:
@@ -144,9 +155,9 @@ class CounterState(ObjectState):
         return self._add_all([amount])[0]
 
     @clock_query(CounterCalls.dump)
-    def dump(self, _clock_ms: float, _start: None) -> DumpPage:
+    def dump(self, _clock_ms: float, _start: None) -> Wire[DumpPage]:
         """Return the value as the only row."""
-        return as_row(([[self._value]], None, 1, {}))
+        return to_wire(DumpPage([[self._value]], following=None, length=1, limits={}))
 
     @query(CounterCalls.compare)
     def compare(self, columns: Columns) -> bytes:

@@ -89,7 +89,7 @@ class CommandContext(Struct, gc=False):
 
     def require_room(self, growth: int) -> None:
         """Raise QuotaExceeded if the object is about to grow although the quota is used up."""
-        if growth > 0 and self.is_full:
+        if self.is_full and growth > 0:
             raise QuotaExceeded(self.refusal)
 
 

@@ -9,7 +9,7 @@ validated completely, including against hostile arguments, before any of it is a
 
 from collections.abc import Iterator, Sequence
 from itertools import filterfalse, islice, takewhile
-from typing import Final, TypeVar
+from typing import Final, TypeVar, cast
 
 from unisono._base.errors import UsageError, WireError
 from unisono.store.limits import (
@@ -39,7 +39,10 @@ from unisono.store.wire.calls import (
     Expiry,
     KeyRow,
     ScanPage,
+    Wire,
     as_row,
+    from_wire,
+    to_wire,
 )
 from unisono.store.wire.import_rows import (
     DIFFERENT,
@@ -111,7 +114,7 @@ class DictState(DictTable):
         ]
 
     @clock_query(DictCalls.entry)
-    def entry(self, clock_ms: float, key: StoredKey) -> KeyRow | None:
+    def entry(self, clock_ms: float, key: StoredKey) -> Wire[KeyRow] | None:
         """Return a key's row as `scan` does, or None if it is missing."""
         check_stored_key(key)
         if (stored := self._items.read(key)) is None:
@@ -135,13 +138,13 @@ class DictState(DictTable):
         return self.history.revision
 
     @clock_query(DictCalls.scan)
-    def scan(self, clock_ms: float, prefix: str, start: StoredKey) -> ScanPage[KeyRow]:
-        """Return a page of rows, the start of the next page or None, and the revision."""
+    def scan(self, clock_ms: float, prefix: str, start: StoredKey) -> Wire[ScanPage[Wire[KeyRow]]]:
+        """Return a page of the keys that have `prefix`, from `start` on."""
         check_stored_key(start)
         keys, following = self._items.read_page(check_prefix(prefix), start)
         found = zip(keys, self._items.list_cells(keys[0]) if keys else (), strict=False)
         rows = [self._make_row(key, stored, cells, clock_ms) for key, (stored, cells) in found]
-        return as_row((rows, following, self.history.revision))
+        return to_wire(ScanPage(rows, following, self.history.revision))
 
     @query(DictCalls.scan_keys)
     def scan_keys(self, prefix: str, start: StoredKey) -> tuple[list[StoredKey], StoredKey | None]:
@@ -151,13 +154,13 @@ class DictState(DictTable):
 
     def _make_row(
         self, key: StoredKey, stored: bytes, cells: Sequence[int], clock_ms: float
-    ) -> KeyRow:
-        """Return a key with its record, and with the seconds that remain of its TTL or None."""
+    ) -> Wire[KeyRow]:
         (revision,) = REVISION.unpack_from(stored)
         timer = self.timers.read(key, cells)
         header = HEADER.pack(revision, cells[CREATED] & ~PINNED, read_lease(cells))
         seconds = timer.remaining_ms(clock_ms) / 1000 if timer else None
-        return as_row((key, header + stored[VALUE_START:], seconds))
+        # A scan makes so many of these that going through `KeyRow` would slow it down.
+        return cast("Wire[KeyRow]", [key, header + stored[VALUE_START:], seconds])
 
     # -- commands that write -----------------------------------------------------------------------
 
@@ -348,11 +351,10 @@ class DictState(DictTable):
         return count
 
     @command(DictCalls.delete_prefix)
-    def delete_prefix(self, prefix: str, start: str = "", until: int | None = None) -> Deleted:
-        """Delete the next keys from `start` on, except those written after revision `until`.
-
-        Return their number, and the `start` and `until` of the next step if there has to be one.
-        """
+    def delete_prefix(
+        self, prefix: str, start: str = "", until: int | None = None
+    ) -> Wire[Deleted]:
+        """Delete the next keys from `start` on, except those written after revision `until`."""
         if type(prefix) is not str or type(start) is not str:
             raise UsageError(f"prefix must be a str, got {type(prefix).__name__}")
         if until is None:
@@ -369,7 +371,7 @@ class DictState(DictTable):
         doomed = [key for key, head in visited if int.from_bytes(head, "little") <= until]
         self._context.keys_swept += len(visited)
         self._commit({}, {}, doomed)
-        return as_row((len(doomed), next_step))
+        return to_wire(Deleted(len(doomed), next_step))
 
     # -- commands that concern the limits ----------------------------------------------------------
 
@@ -439,14 +441,15 @@ class DictState(DictTable):
     # -- exports and imports -----------------------------------------------------------------------
 
     @clock_query(DictCalls.dump)
-    def dump(self, clock_ms: float, start: StoredKey | None) -> DumpPage:
+    def dump(self, clock_ms: float, start: StoredKey | None) -> Wire[DumpPage]:
         """Return keys, values, TTLs and leases. A key on a lease has that lease's length as TTL.
 
         A key that excludes others has its whole TTL, since it may be renewed, and then a True.
         """
-        found, following, _ = self.scan(clock_ms, "", start or "")
+        page = from_wire(ScanPage, self.scan(clock_ms, "", start or ""))
         rows: list[list[object]] = []
-        for key, record, seconds in found:
+        for each in page.rows:
+            key, record, seconds = from_wire(KeyRow, each)
             value = record[HEADER.size :]
             _revision, _created, lease_id = HEADER.unpack_from(record)
             timer = None if seconds is None else self.timers.find(key)
@@ -462,7 +465,7 @@ class DictState(DictTable):
             "evict": self._evicts or None,
         }
         in_force = {name: each for name, each in limits.items() if each is not None}
-        return as_row((rows, following, len(self._items), in_force))
+        return to_wire(DumpPage(rows, page.following, len(self._items), in_force))
 
     @query(DictCalls.compare)
     def compare(self, columns: Columns) -> bytes:

@@ -22,6 +22,7 @@ from unisono.store.state.commands import ObjectState
 from unisono.store.state.dictionary import DictState
 from unisono.store.state.job_queue import QueueState
 from unisono.store.state.watch_history import FIRST_REVISION, WatchHistory
+from unisono.store.wire.calls import DumpPage, from_wire
 
 RECLAIM_LEVEL: Final = 7
 _FILTER_BYTES: Final = 2**15
@@ -39,8 +40,7 @@ def is_empty(state: ObjectState) -> bool:
     if isinstance(state, QueueState) and state.import_marks:
         return False
     assert isinstance(state, DictState | QueueState | SetState)
-    _rows, _following, _count, limits = state.dump(0, None)
-    return not limits
+    return not from_wire(DumpPage, state.dump(0, None)).limits
 
 
 def hash_name(name: bytes) -> int:

@@ -67,7 +67,8 @@ def enqueue_with_key(
             table.check_limits(-len(dead), growth)
         row = _displace(table, waiting, row)
 
-    table.delete_dead(dead)
+    if dead:
+        table.delete_dead(dead)
     (job,) = add(table, context, [value], row, options.delay_ms)
     table.add_key(job, key, packed_key)
     return as_row((job, True))

@@ -34,7 +34,7 @@ from unisono.store.state.job_table import JobTable
 from unisono.store.state.leases import LeaseTable
 from unisono.store.state.operations import Tick
 from unisono.store.state.reservations import Reservations, validate_distinct
-from unisono.store.wire.calls import Columns, DumpPage, JobRow, QueueCalls, as_row
+from unisono.store.wire.calls import Columns, DumpPage, JobRow, QueueCalls, Wire, as_row, to_wire
 from unisono.store.wire.import_rows import (
     DIFFERENT,
     select_rows,
@@ -334,13 +334,13 @@ class QueueState(JobTable):
     # -- exports and imports -----------------------------------------------------------------------
 
     @clock_query(QueueCalls.dump)
-    def dump(self, clock_ms: float, start: int | None) -> DumpPage:
+    def dump(self, clock_ms: float, start: int | None) -> Wire[DumpPage]:
         """Return the records of some jobs, by ID."""
         rows, following = self.list_page(clock_ms, start or 0, None)
         retention = self.retention_ms and self.retention_ms / 1000
         given = {"jobs_max": self._jobs_max, "bytes_max": self._bytes_max, "retention": retention}
         given = {name: each for name, each in given.items() if each is not None}
-        return as_row((rows, following, len(self._rows), given))
+        return to_wire(DumpPage(rows, following, len(self._rows), given))
 
     @query(QueueCalls.imports)
     def imports(self) -> tuple[bytes, int]:

@@ -41,24 +41,23 @@ class EventGroup(NamedTuple):
     """The keys that were set to `values`."""
     values: list[bytes]
 
-    def list_events(self) -> list[RawEvent]:
-        """Return the events in order."""
-        step = int(self.last > self.first)
-        events: list[RawEvent] = [(self.removal, key, None, self.first) for key in self.removed]
-        puts = enumerate(zip(self.keys, self.values, strict=True))
-        events += [("put", key, value, self.first + step * number) for number, (key, value) in puts]
+    def select(self, keys: Selection, after: int) -> list[RawEvent]:
+        """Return the events of some keys that follow revision `after`, in order."""
+        events = [
+            RawEvent(self.removal, key, None, self.first)
+            for key in self.removed
+            if self.first > after and _is_selected(key, keys)
+        ]
+        step = 1 if self.last > self.first else 0
+        for number, (key, value) in enumerate(zip(self.keys, self.values, strict=True)):
+            revision = self.first + step * number
+            if revision > after and _is_selected(key, keys):
+                events.append(RawEvent("put", key, value, revision))
         return events
 
-    def select(self, keys: Selection, after: int) -> list[RawEvent]:
-        """Return the events of some keys that follow revision `after`."""
-        selected = []
-        for event in self.list_events():
-            _kind, key, _value, revision = event
-            if revision > after and (
-                has_prefix(key, keys) if isinstance(keys, str) else key == keys.key
-            ):
-                selected.append(event)
-        return selected
+
+def _is_selected(key: StoredKey, keys: Selection) -> bool:
+    return has_prefix(key, keys) if isinstance(keys, str) else key == keys.key
 
 
 class WatchHistory(Tracked):

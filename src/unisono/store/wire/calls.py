@@ -84,6 +84,22 @@ class QueryType(Declaration, Generic[A, R_co]):
 as_row = cast("Callable[[A], A]", list)
 """Turn a tuple into the list that the wire has for it, and keep the types of its fields."""
 
+
+class Wire(Generic[R_co]):
+    """The type of a named tuple on the wire, where it is a plain list. It has no instances.
+
+    It keeps a reader from asking that list for a field without calling `from_wire` first.
+    """
+
+
+to_wire = cast("Callable[[A], Wire[A]]", list)
+"""Turn a named tuple into the list that the wire has for it."""
+from_wire = cast("Callable[[type[A], Wire[A]], A]", tuple.__new__)
+"""Undo `to_wire`, as in `from_wire(KeyRow, row)`. A scan calls it for each key, so it only copies.
+
+Fields that a later release has added stay behind the named ones.
+"""
+
 # What the numbers in the declarations stand for.
 Revision: TypeAlias = int
 Milliseconds: TypeAlias = int
@@ -97,27 +113,76 @@ Prefix: TypeAlias = str
 # -- Objects ---------------------------------------------------------------------------------------
 
 Expiry: TypeAlias = Sequence[int | None]
-"""A TTL in milliseconds and a lease, of which exactly one is None."""
-KeyRow: TypeAlias = tuple[StoredKey, bytes, float | None]
-"""A key, its record, and the seconds that remain of its TTL."""
+"""A TTL in milliseconds and a lease, of which exactly one is None.
+
+Unpack it as `ttl_ms, lease`. Sessions store the error that this raises for a malformed one, so
+converting it any earlier would change what a format level means.
+"""
 EventKind: TypeAlias = Literal["put", "delete", "expire"]
-RawEvent: TypeAlias = tuple[EventKind, StoredKey, bytes | None, Revision]
-"""A `KeyEvent` whose key and value have not been decoded."""
-EventPage: TypeAlias = tuple[list[RawEvent], Revision, int, bool]
-"""Some events, the `after` and `skip` that follow them, and whether they are the latest."""
-ScanPage: TypeAlias = tuple[list[R], StoredKey | None, Revision]
-"""Some rows, the start of the next page if there is one, and the revision."""
 KeyWrite: TypeAlias = tuple[StoredKey, bytes, Milliseconds | None, LeaseId | None, Revision | None]
-"""A key, its value, the fields of an `Expiry`, and the revision that it must have."""
-Deleted: TypeAlias = tuple[int, tuple[str, Revision] | None]
-"""The number of keys, and the `start` and `until` of the next step if there has to be one."""
-DumpPage: TypeAlias = tuple[
-    Sequence[Sequence[object]], StoredKey | int | None, int, Mapping[str, object]
-]
-"""Some rows for an export, the start of the next page or None, the number of all rows, and the
-arguments of `set_limits` that are in force. The first page starts at None."""
+"""The arguments of `DictCalls.put`: `key`, `value`, `ttl_ms`, `lease` and `revision`."""
 Columns: TypeAlias = list[list[object]]
 """The rows of an import. `compare` and `restore` return a verdict of `import_rows` for each."""
+
+
+class KeyRow(NamedTuple):
+    """A key of a `Dict`, with all that is known about it."""
+
+    key: StoredKey
+    record: bytes
+    """A `keys.HEADER`, followed by the value."""
+    ttl_seconds: float | None
+    """What remains of its TTL."""
+
+
+class ScanPage(NamedTuple, Generic[R_co]):
+    """A part of a scan."""
+
+    rows: list[R_co]
+    following: StoredKey | None
+    """The start of the next page, if there is one."""
+    revision: Revision
+
+
+class RawEvent(NamedTuple):
+    """A `KeyEvent` whose key and value have not been decoded."""
+
+    kind: EventKind
+    key: StoredKey
+    value: bytes | None
+    revision: Revision
+
+
+class EventPage(NamedTuple):
+    """Some events, and the position that follows them."""
+
+    events: list[Wire[RawEvent]]
+    after: Revision
+    """The last revision that has been reported completely."""
+    skip: int
+    """How many events of the next revision have been reported, if it takes several pages."""
+    is_current: bool
+    """Whether there are no later events."""
+
+
+class Deleted(NamedTuple):
+    """The result of one step of `DictCalls.delete_prefix`."""
+
+    key_count: int
+    next_step: tuple[str, Revision] | None
+    """The `start` and `until` of the next step, if there has to be one."""
+
+
+class DumpPage(NamedTuple):
+    """A part of an object, for an export."""
+
+    rows: Sequence[Sequence[object]]
+    following: StoredKey | int | None
+    """The start of the next page, if there is one. The first page starts at None."""
+    length: int
+    """The number of rows in all pages."""
+    limits: Mapping[str, object]
+    """The arguments of `set_limits` that are in force."""
 
 
 class KeyChanges(NamedTuple):
@@ -139,23 +204,23 @@ class DictCalls:
     get_aging: QueryType[tuple[list[StoredKey]], list[tuple[bytes | None, bool]]] = QueryType(
         Need.READ
     )
-    entry: QueryType[tuple[StoredKey], KeyRow | None] = QueryType(Need.READ)
+    entry: QueryType[tuple[StoredKey], Wire[KeyRow] | None] = QueryType(Need.READ)
     contains: QueryType[tuple[StoredKey], bool] = QueryType(Need.READ)
     either_contains: QueryType[tuple[StoredKey, bytes], bool] = QueryType(Need.READ, level=6)
     count: QueryType[tuple[Prefix], int] = QueryType(Need.READ)
     revision: QueryType[tuple[()], Revision] = QueryType(Need.READ)
-    scan: QueryType[tuple[Prefix, StoredKey], ScanPage[KeyRow]] = QueryType(Need.READ)
+    scan: QueryType[tuple[Prefix, StoredKey], Wire[ScanPage[Wire[KeyRow]]]] = QueryType(Need.READ)
     scan_keys: QueryType[tuple[Prefix, StoredKey], tuple[list[StoredKey], StoredKey | None]] = (
         QueryType(Need.READ)
     )
-    changes: QueryType[tuple[Prefix, Revision, int, Milliseconds | None], EventPage] = QueryType(
-        Need.READ
+    changes: QueryType[tuple[Prefix, Revision, int, Milliseconds | None], Wire[EventPage]] = (
+        QueryType(Need.READ)
     )
     """`prefix`, `after`, the number of events to `skip`, and how long to wait for one."""
-    key_changes: QueryType[tuple[StoredKey, Revision, int, Milliseconds | None], EventPage] = (
-        QueryType(Need.READ, level=5, feature="a watch of one key")
-    )
-    wait_for_key: QueryType[tuple[str, Milliseconds], EventPage] = QueryType(Need.READ)
+    key_changes: QueryType[
+        tuple[StoredKey, Revision, int, Milliseconds | None], Wire[EventPage]
+    ] = QueryType(Need.READ, level=5, feature="a watch of one key")
+    wait_for_key: QueryType[tuple[str, Milliseconds], Wire[EventPage]] = QueryType(Need.READ)
 
     put: CommandType[KeyWrite, Revision | None] = CommandType()
     update: CommandType[tuple[dict[StoredKey, bytes]], None] = CommandType()
@@ -183,7 +248,7 @@ class DictCalls:
     delete: CommandType[tuple[StoredKey, Revision | None], bool] = CommandType()
     pop: CommandType[tuple[StoredKey], bytes | None] = CommandType()
     clear: CommandType[tuple[()], int] = CommandType()
-    delete_prefix: CommandType[tuple[Prefix, str, Revision], Deleted] = CommandType()
+    delete_prefix: CommandType[tuple[Prefix, str, Revision], Wire[Deleted]] = CommandType()
     """`prefix`, the key from which to `start`, and the revision `until` which keys go."""
     set_limits: CommandType[tuple[int | None, int | None, bool], bool] = CommandType()
     """`keys_max`, `bytes_max` and `evicts`."""
@@ -191,7 +256,7 @@ class DictCalls:
     use: CommandType[tuple[dict[StoredKey, None]], None] = CommandType()
     expire: CommandType[tuple[StoredKey, Milliseconds], bool] = CommandType()
 
-    dump: QueryType[tuple[StoredKey | None], DumpPage] = QueryType(
+    dump: QueryType[tuple[StoredKey | None], Wire[DumpPage]] = QueryType(
         Need.READ, level=6, feature="an export"
     )
     compare: QueryType[tuple[Columns], bytes] = QueryType(Need.READ, level=6, feature="an import")
@@ -205,13 +270,13 @@ class SetCalls:
     kind = "Set"
     contains: QueryType[tuple[StoredKey], bool] = QueryType(Need.READ)
     count: QueryType[tuple[()], int] = QueryType(Need.READ)
-    scan: QueryType[tuple[str, StoredKey], ScanPage[StoredKey]] = QueryType(Need.READ)
+    scan: QueryType[tuple[str, StoredKey], Wire[ScanPage[StoredKey]]] = QueryType(Need.READ)
 
     add: CommandType[tuple[StoredKey], bool] = CommandType()
     discard: CommandType[tuple[StoredKey], bool] = CommandType()
     clear: CommandType[tuple[()], None] = CommandType()
 
-    dump: QueryType[tuple[StoredKey | None], DumpPage] = QueryType(
+    dump: QueryType[tuple[StoredKey | None], Wire[DumpPage]] = QueryType(
         Need.READ, level=6, feature="an export"
     )
     compare: QueryType[tuple[Columns], bytes] = QueryType(Need.READ, level=6, feature="an import")
@@ -225,7 +290,9 @@ class CounterCalls:
     get: QueryType[tuple[()], int] = QueryType(Need.READ)
     add: CommandType[tuple[int], int] = CommandType()
 
-    dump: QueryType[tuple[None], DumpPage] = QueryType(Need.READ, level=6, feature="an export")
+    dump: QueryType[tuple[None], Wire[DumpPage]] = QueryType(
+        Need.READ, level=6, feature="an export"
+    )
     compare: QueryType[tuple[Columns], bytes] = QueryType(Need.READ, level=6, feature="an import")
     restore: CommandType[tuple[Columns, str], bytes] = CommandType(level=6)
 
@@ -360,7 +427,7 @@ class QueueCalls:
     )
     postpone: CommandType[tuple[TicketNumber, bytes], None] = CommandType()
 
-    dump: QueryType[tuple[int | None], DumpPage] = QueryType(
+    dump: QueryType[tuple[int | None], Wire[DumpPage]] = QueryType(
         Need.READ, level=6, feature="an export"
     )
     compare: QueryType[tuple[Columns], bytes] = QueryType(Need.READ, level=6, feature="an import")
@@ -374,19 +441,26 @@ class QueueCalls:
 
 # The same commands without the arguments that have defaults, which keeps the log small.
 PUT_VALUE = cast("CommandType[tuple[StoredKey, bytes], int | None]", DictCalls.put)
-BEGIN_DELETION = cast("CommandType[tuple[str], Deleted]", DictCalls.delete_prefix)
+BEGIN_DELETION = cast("CommandType[tuple[str], Wire[Deleted]]", DictCalls.delete_prefix)
 RELEASE_UNTOUCHED = cast("CommandType[tuple[TicketNumber], None]", QueueCalls.release)
 
-Step: TypeAlias = tuple[str, bytes, str, list[object]]
-"""The kind and the name of an object, and one of its commands with the arguments."""
 StepResult: TypeAlias = int | tuple[int, bool]
 """A revision, whether a job was deleted, or a job's ID and, if it has a key, whether it is new."""
 
 
+class Step(NamedTuple):
+    """One command of a transaction. Members decode it with `transactions.split_steps`."""
+
+    kind: str
+    name: bytes
+    """The type and the name of the object."""
+    command: str
+    arguments: list[object]
+
+
 def make_step(call: CommandType[A, object], name: bytes, arguments: A) -> Step:
     """Return the step of a transaction that applies a command to the object `name`."""
-    step: Step = call.kind, name, call.name, [*arguments]
-    return as_row(step)
+    return Step(call.kind, name, call.name, [*arguments])
 
 
 class TransactionCalls:
@@ -394,9 +468,9 @@ class TransactionCalls:
 
     kind = "transactions"
     probe: QueryType[tuple[()], None] = QueryType(Need.ANYONE, level=6)
-    commit: CommandType[tuple[list[Step]], list[list[StepResult]]] = CommandType(level=6)
+    commit: CommandType[tuple[list[Wire[Step]]], list[list[StepResult]]] = CommandType(level=6)
     commit_in_turn: CommandType[
-        tuple[list[Step], dict[bytes, list[object]], list[object]],
+        tuple[list[Wire[Step]], dict[bytes, list[object]], list[object]],
         tuple[list[list[StepResult]], tuple[int, bytes, StoredKey, int, int, bool] | None],
     ] = CommandType(level=7)
     """Also takes each `KeyAccess` and a `TurnRequest`. Returns results, or a `CommitRefusal`."""

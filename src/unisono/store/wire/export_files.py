@@ -72,7 +72,7 @@ class ExportFile:
     def list_chunks(self, name: str, kind: str, page: DumpPage) -> Iterator[Chunks]:
         """Yield the chunks that the jobs of a page need, and that the file lacks."""
         if kind == QueueCalls.kind and holds_tasks(name):
-            yield from filter(None, (self._find_missing(name, row) for row in page[0]))
+            yield from filter(None, (self._find_missing(name, row) for row in page.rows))
 
     def _find_missing(self, queue: str, job: Sequence[object]) -> Chunks | None:
         chunks = find_chunks(queue, cast("bytes", job[1]))
@@ -84,20 +84,19 @@ class ExportFile:
         """Add the chunks of a task, unless some have been deleted because a worker has taken it."""
         if None not in values:
             for key, value in zip(chunks.keys, values, strict=True):
-                self.write(
-                    chunks.name, DictCalls.kind, ([[key, value, None, 0]], None, 1, {}), None
-                )
+                page = DumpPage([[key, value, None, 0]], following=None, length=1, limits={})
+                self.write(chunks.name, DictCalls.kind, page, None)
 
     def write(self, name: str, kind: str, page: DumpPage, as_of: float | None) -> None:
         """Add a page of an object. `as_of` is as in `format_page`."""
-        rows, following, length, limits = page
+        rows = page.rows
         if kind == DictCalls.kind and holds_chunks(name):
             # A chunk expires only during its upload. If it has a job, that will ask for it.
             rows = [row for row in rows if row[2] is None and (name, row[0]) not in self._chunks]
             self._chunks.update((name, row[0]) for row in rows)
         elif kind == QueueCalls.kind and holds_tasks(name):
             rows = [row for row in rows if not self._find_missing(name, row)]
-        lines = format_page(name, kind, (rows, following, length, limits), as_of)
+        lines = format_page(name, kind, page._replace(rows=rows), as_of)
         self._file.write(lines)
         self._checksum.add(lines)
 

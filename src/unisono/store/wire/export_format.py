@@ -42,11 +42,10 @@ def format_page(name: str, kind: str, page: DumpPage, as_of: float | None) -> by
 
     `as_of` is when the remaining times were measured, in seconds since the epoch, if that is known.
     """
-    rows, following, _, settings = page
     head = {"object": name, "type": kind}
     describe = _DESCRIBERS[kind]
     records = []
-    for row in rows:
+    for row in page.rows:
         try:
             records.append(record := head | describe(*row))
         except UsageError as error:
@@ -55,8 +54,8 @@ def format_page(name: str, kind: str, page: DumpPage, as_of: float | None) -> by
         if as_of is not None and ("ttl" in record or "delay" in record) and _may_age(record):
             record["as_of"] = round(as_of, 3)
     # The limits come last, because an object can exceed those that have been lowered.
-    if following is None and settings:
-        records.append(head | {"limits": settings})
+    if page.following is None and page.limits:
+        records.append(head | {"limits": page.limits})
     # Only a lone surrogate needs this handler, which writes JSON's own escape for it.
     return "".join([f"{_encode(each)}\n" for each in records]).encode(errors="backslashreplace")
 

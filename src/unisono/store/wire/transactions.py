@@ -11,7 +11,7 @@ and answers a conflict with a `CommitRefusal`. The member that logs it may appen
 from collections.abc import Collection, Mapping, Sequence
 from enum import IntEnum
 from itertools import chain
-from typing import Final, NamedTuple, TypeAlias, cast
+from typing import Final, NamedTuple, TypeAlias
 
 from unisono._base.errors import UsageError, WireError
 from unisono.store.limits import (
@@ -24,7 +24,6 @@ from unisono.store.wire.calls import (
     DictCalls,
     KeyChanges,
     QueueCalls,
-    Step,
     TransactionCalls,
 )
 from unisono.store.wire.keys import (
@@ -250,7 +249,7 @@ def _decode_increment(row: object) -> Increment:
     raise WireError("malformed increment of a transaction")
 
 
-def split_steps(steps: list[Step], accesses: Mapping[bytes, KeyAccess], level: int) -> Parts:
+def split_steps(steps: Sequence[object], accesses: Mapping[bytes, KeyAccess], level: int) -> Parts:
     """Group steps by object. Raises WireError if one is malformed, or UsageError if they are many.
 
     The rules keep a rehearsal true to the execution. A `Dict` has only one step, since its
@@ -258,7 +257,7 @@ def split_steps(steps: list[Step], accesses: Mapping[bytes, KeyAccess], level: i
     """
     parts: Parts = {}
     keys = expiries = jobs = 0
-    for step in cast("list[object]", steps):
+    for step in steps:
         match step:
             case [DictCalls.kind as kind, bytes(name), str(command), list(arguments)] if (
                 command == DictCalls.transaction.name

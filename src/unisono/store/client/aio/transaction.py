@@ -43,8 +43,10 @@ from unisono.store.wire.calls import (
     KeyRow,
     LeaseCalls,
     QueueCalls,
+    ScanPage,
     Step,
     TransactionCalls,
+    from_wire,
     make_step,
 )
 from unisono.store.wire.keys import (
@@ -191,7 +193,8 @@ class Transaction:
         row = None
         if not buffer.has_replaced(stored):
             name = items._destination.name
-            row = await items._session.read(DictCalls.entry, name, (stored,))
+            answer = await items._session.read(DictCalls.entry, name, (stored,))
+            row = None if answer is None else from_wire(KeyRow, answer)
             if not buffer.note_read(stored, _read_revision(row) if row else 0):
                 raise self._describe(CommitRefusal(Cause.STALE_KEY, name, stored))
         return self._decode_value(items, buffer, stored, row, default)
@@ -241,11 +244,14 @@ class Transaction:
         start: StoredKey | None = ""
         first_revision = 0
         while start is not None:
-            page, start, revision = await items._session.read(
+            answer = await items._session.read(
                 DictCalls.scan, items._destination.name, (prefix, start)
             )
-            first_revision = first_revision or revision
-            found |= {row[0]: row for row in page}
+            page = from_wire(ScanPage, answer)
+            start = page.following
+            first_revision = first_revision or page.revision
+            rows = [from_wire(KeyRow, each) for each in page.rows]
+            found |= {row.key: row for row in rows}
             check_scanned(len(found))
         last_write = max(map(_read_revision, found.values()), default=0)
         self._note_prefix(items, prefix, PrefixRead(len(found), first_revision), last_write)
@@ -273,7 +279,7 @@ class Transaction:
             value = items._make_entry(row).value
             self._write_backs.note_read(items, row, value)
             return value
-        stored = None if row is None else row[1][HEADER_BYTES:]
+        stored = None if row is None else row.record[HEADER_BYTES:]
         return items._decode_or(key, default)(buffer.apply(key, stored))
 
     def require(self, items: Dict[K, V], key: K, revision: int) -> None:
@@ -538,11 +544,11 @@ class Transaction:
 
     def _record_results(self, steps: list[Step], parts: Parts, results: Results) -> None:
         by_name = dict(zip(parts, map(iter, results), strict=True))
-        for kind, name, command, _ in steps:
-            result = next(by_name[name])
-            if kind == DictCalls.kind:
-                self.revisions[name.decode()] = cast("int", result)
-            elif command not in JOB_ENDINGS:
+        for step in steps:
+            result = next(by_name[step.name])
+            if step.kind == DictCalls.kind:
+                self.revisions[step.name.decode()] = cast("int", result)
+            elif step.command not in JOB_ENDINGS:
                 job_id, is_new = (result, True) if isinstance(result, int) else result
                 self.enqueued.append(Enqueued(job_id, is_new))
 
@@ -596,9 +602,8 @@ def _explain(refusal: CommitRefusal) -> str:
 
 
 def _read_revision(row: KeyRow) -> int:
-    _, record, _ = row
     revision: int
-    revision, _, _ = HEADER.unpack_from(record)
+    revision, _, _ = HEADER.unpack_from(row.record)
     return revision
 
 

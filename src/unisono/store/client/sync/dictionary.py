@@ -60,6 +60,7 @@ from unisono.store.wire.calls import (
     CommandType,
     Deleted,
     DictCalls,
+    EventPage,
     Expiry,
     KeyChanges,
     KeyRow,
@@ -67,6 +68,8 @@ from unisono.store.wire.calls import (
     R,
     RawEvent,
     ScanPage,
+    Wire,
+    from_wire,
 )
 from unisono.store.wire.keys import (
     EXCLUSIVE_TTL,
@@ -153,7 +156,7 @@ class Dict(Generic[K, V]):
     def entry(self, key: K) -> Entry[K, V] | None:
         """Return the value, revisions and expiry of `key`, or None if it is missing."""
         arguments = (self._keys.encode_key(key),)
-        convert = for_caller(self, self._make_any_entry)
+        convert = for_caller(self, self._read_any_entry)
         return self._session.read(DictCalls.entry, self._name, arguments, convert)
 
     def contains(self, key: K) -> bool:
@@ -217,7 +220,7 @@ class Dict(Generic[K, V]):
     def entries(self, prefix: str = "") -> Scan[Entry[K, V]]:
         """Return an iterator with an `Entry` for each key that `items` selects for `prefix`."""
         return Scan(
-            self._session, DictCalls.scan, self._name, check_prefix(prefix), self._make_entry
+            self._session, DictCalls.scan, self._name, check_prefix(prefix), self._read_entry
         )
 
     def watch(
@@ -546,11 +549,13 @@ class Dict(Generic[K, V]):
         first = self._session.command(BEGIN_DELETION, self._name, (prefix,), alone=True)
         return defer(self._finish_deletion, first, prefix)
 
-    def _finish_deletion(self, first: Deleted, prefix: str) -> int:
-        total, rest = first
-        while rest is not None:
-            count, rest = self._continue(DictCalls.delete_prefix, (prefix, *rest))
-            total += count
+    def _finish_deletion(self, first: Wire[Deleted], prefix: str) -> int:
+        deleted = from_wire(Deleted, first)
+        total = deleted.key_count
+        while deleted.next_step is not None:
+            answer = self._continue(DictCalls.delete_prefix, (prefix, *deleted.next_step))
+            deleted = from_wire(Deleted, answer)
+            total += deleted.key_count
         return total
 
     def set_limits(
@@ -636,10 +641,12 @@ class Dict(Generic[K, V]):
         """
         session, wait_ms = self._session, ceil(min(seconds, MIRROR_POLL_SECONDS_MAX) * 1000)
         timeout = session.timeout and session.timeout + wait_ms / 1000
-        rows, after, _, _ = session.read(
+        answer = session.read(
             DictCalls.wait_for_key, self._name, (key, wait_ms), waits=True, timeout=timeout
         )
-        return [*map(self._make_event, rows)], self.watch(key, after=after)
+        page = from_wire(EventPage, answer)
+        events = [self._make_event(from_wire(RawEvent, each)) for each in page.events]
+        return events, self.watch(key, after=page.after)
 
     # -- arguments and results ---------------------------------------------------------------------
 
@@ -676,22 +683,25 @@ class Dict(Generic[K, V]):
         decode = self._decoder.value
         return for_caller(self, lambda data: default if data is None else decode(key, data))
 
-    def _make_item(self, row: KeyRow) -> tuple[K, V]:
-        return self._decoder.key(row[0]), self._decoder.value(row[0], row[1][HEADER_BYTES:])
+    def _make_item(self, answer: Wire[KeyRow]) -> tuple[K, V]:
+        row = from_wire(KeyRow, answer)
+        return self._decoder.key(row.key), self._decoder.value(row.key, row.record[HEADER_BYTES:])
 
-    def _make_any_entry(self, row: KeyRow | None) -> Entry[K, V] | None:
-        return None if row is None else self._make_entry(row)
+    def _read_any_entry(self, answer: Wire[KeyRow] | None) -> Entry[K, V] | None:
+        return None if answer is None else self._read_entry(answer)
+
+    def _read_entry(self, answer: Wire[KeyRow]) -> Entry[K, V]:
+        return self._make_entry(from_wire(KeyRow, answer))
 
     def _make_entry(self, row: KeyRow) -> Entry[K, V]:
-        revision, created, lease = HEADER.unpack_from(row[1])
-        key = self._decoder.key(row[0])
-        value = self._decoder.value(row[0], row[1][HEADER_BYTES:], revision)
-        return Entry(key, value, revision, created, lease or None, row[2])
+        revision, created, lease = HEADER.unpack_from(row.record)
+        key = self._decoder.key(row.key)
+        value = self._decoder.value(row.key, row.record[HEADER_BYTES:], revision)
+        return Entry(key, value, revision, created, lease or None, row.ttl_seconds)
 
     def _make_event(self, row: RawEvent, cursor: str = "") -> KeyEvent[K, V]:
-        kind, key, data, revision = row
-        value = None if data is None else self._decoder.value(key, data)
-        event: KeyEvent[K, V] = KeyEvent(kind, self._decoder.key(key), value, revision)
+        value = None if row.value is None else self._decoder.value(row.key, row.value)
+        event: KeyEvent[K, V] = KeyEvent(row.kind, self._decoder.key(row.key), value, row.revision)
         if cursor:
             event._cursor = cursor
         return event
@@ -752,7 +762,7 @@ class Scan(Generic[T]):
     def __init__(
         self,
         session: Session,
-        query: QueryType[tuple[str, StoredKey], ScanPage[R]],
+        query: QueryType[tuple[str, StoredKey], Wire[ScanPage[R]]],
         name: str,
         prefix: str,
         convert: Callable[[R], T],
@@ -772,10 +782,12 @@ class Scan(Generic[T]):
         while not self._ready:
             if (start := self._start) is None:
                 raise StopIteration
-            rows, following, revision = self._session.read(*self._target, (self._prefix, start))
+            answer = self._session.read(*self._target, (self._prefix, start))
             if self._start is start:
-                self._start, self.revision = following, self.revision or revision
-                self._ready += rows
+                page = from_wire(ScanPage, answer)
+                self._start = page.following
+                self.revision = self.revision or page.revision
+                self._ready += page.rows
         return self._convert(self._ready.popleft())
 
 
@@ -821,7 +833,8 @@ class KeyWatch(Generic[T]):
         Pass it as `after` to resume, also in another process.
         """
         if self._ready:
-            return self._ready[0][0][3] - 1
+            event, _cursor = self._ready[0]
+            return event.revision - 1
         return None if self._position is None else self._position[0]
 
     def poll(self) -> list[T]:
@@ -878,18 +891,20 @@ class KeyWatch(Generic[T]):
         """Read a page, and return True if it was the last one."""
         position = self._start(waits=waits, stop=stop)
         read, keys, rest = self._session.read, self._keys, (*position, None if waits else 0)
-        events, after, skip, is_current = (
+        answer = (
             read(DictCalls.changes, self._name, (keys, *rest), waits=waits, stop=stop)
             if isinstance(keys, str)
             else read(DictCalls.key_changes, self._name, (keys.key, *rest), waits=waits, stop=stop)
         )
         if self._position is not position:
             return False
-        self._position = after, skip
+        page = from_wire(EventPage, answer)
+        self._position = page.after, page.skip
         if not self._ready:
             self._before_ready = self._cursors.format(position)
-        self._ready += self._cursors.add(events, position, after)
-        return is_current
+        events = [from_wire(RawEvent, each) for each in page.events]
+        self._ready += self._cursors.add(events, position, page.after)
+        return page.is_current
 
 
 class DictMirror(Mapping[K, V]):
@@ -1084,15 +1099,18 @@ class DictMirror(Mapping[K, V]):
         start: StoredKey = ""
         while True:
             self._raise_if_failed()
-            rows, following, revision = self._session.read(DictCalls.scan, self._name, ("", start))
-            copy.items.update((key, record[HEADER_BYTES:]) for key, record, _ in rows)
-            copy.revision = copy.revision or revision
-            if copy.revision != revision:
-                while not self._advance(copy) and copy.revision < revision:
+            answer = self._session.read(DictCalls.scan, self._name, ("", start))
+            page = from_wire(ScanPage, answer)
+            for each in page.rows:
+                row = from_wire(KeyRow, each)
+                copy.items[row.key] = row.record[HEADER_BYTES:]
+            copy.revision = copy.revision or page.revision
+            if copy.revision != page.revision:
+                while not self._advance(copy) and copy.revision < page.revision:
                     pass
-            if following is None:
+            if page.following is None:
                 break
-            start = following
+            start = page.following
         self._advance(copy)
         self._copy = copy
 
@@ -1115,17 +1133,20 @@ class DictMirror(Mapping[K, V]):
         session, after, skip, events = self._session, copy.revision, 0, []
         while True:
             sent_at = session.now()
-            page, after, skip, is_current = session.read(
+            answer = session.read(
                 DictCalls.changes, self._name, ("", after, skip, wait_ms), waits=wait_ms > 0
             )
-            events += page
+            page = from_wire(EventPage, answer)
+            events += [from_wire(RawEvent, each) for each in page.events]
+            after = page.after
+            skip = page.skip
             if not skip:
                 break
         with session.mutex:
             copy.apply(events, after)
-            if is_current:
+            if page.is_current:
                 copy.current_at = max(copy.current_at, sent_at)
-        return is_current
+        return page.is_current
 
 
 class _Copy:
@@ -1138,11 +1159,11 @@ class _Copy:
 
     def apply(self, events: list[RawEvent], last: int) -> None:
         """Apply the events up to revision `last`, except those that have been applied already."""
-        for _, key, value, revision in events:
-            if revision <= self.revision:
+        for event in events:
+            if event.revision <= self.revision:
                 continue
-            if value is None:
-                self.items.pop(key, None)
+            if event.value is None:
+                self.items.pop(event.key, None)
             else:
-                self.items[key] = value
+                self.items[event.key] = event.value
         self.revision = max(self.revision, last)

@@ -22,7 +22,14 @@ from unisono.store.client.remote.requests import WriteDestination
 from unisono.store.client.sync.session import Session
 from unisono.store.client.sync.turns import Results
 from unisono.store.limits import KEYS_PER_COMMAND_MAX
-from unisono.store.wire.calls import DictCalls, KeyChanges, Step, TransactionCalls, make_step
+from unisono.store.wire.calls import (
+    DictCalls,
+    KeyChanges,
+    Step,
+    TransactionCalls,
+    make_step,
+    to_wire,
+)
 from unisono.store.wire.permissions import show_name
 from unisono.store.wire.transactions import (
     COUNT_ONCE_LEVEL,
@@ -68,12 +75,11 @@ def check_reads(session: Session, buffers: Mapping[bytes, KeyBuffer]) -> CommitR
 def _add_reads(steps: list[Step], buffers: Mapping[bytes, KeyBuffer]) -> list[Step]:
     completed, keys = [], 0
     for step in steps:
-        _, name, _, _ = step
-        if buffer := buffers.get(name):
+        if buffer := buffers.get(step.name):
             required = buffer.access.revisions | buffer.changes.required
             changes = buffer.changes._replace(required=required)
             keys += len(required) + len(changes.puts) + len(changes.deletes)
-            completed.append(make_step(DictCalls.transaction, name, changes))
+            completed.append(make_step(DictCalls.transaction, step.name, changes))
         else:
             completed.append(step)
     if keys > KEYS_PER_COMMAND_MAX:
@@ -86,8 +92,9 @@ def _add_reads(steps: list[Step], buffers: Mapping[bytes, KeyBuffer]) -> list[St
 
 
 def _send(session: Session, to: WriteDestination, steps: list[Step], *, is_fenced: bool) -> Results:
+    rows = [*map(to_wire, steps)]
     try:
-        return session.write(to, TransactionCalls.commit, (steps,), is_fenced=is_fenced)
+        return session.write(to, TransactionCalls.commit, (rows,), is_fenced=is_fenced)
     except (UsageError, PermissionDenied):
         _check_level(session)
         raise

@@ -56,6 +56,8 @@ from unisono.store.wire.calls import (
     QueryType,
     QueueCalls,
     SetCalls,
+    Wire,
+    from_wire,
 )
 from unisono.store.wire.export_files import ExportFile, File, NothingToExport
 from unisono.store.wire.export_format import ImportRow, ObjectLimits
@@ -90,12 +92,16 @@ _ROOM_POLL_SECONDS: Final = 0.02
 _ROOM_POLLS_MAX: Final = 250
 _KINDS: Final = DictCalls, SetCalls, CounterCalls, QueueCalls
 _DUMPS: Final = {
-    each.kind: cast("QueryType[tuple[StoredKey | int | None], DumpPage]", each.dump)
+    each.kind: cast("QueryType[tuple[StoredKey | int | None], Wire[DumpPage]]", each.dump)
     for each in _KINDS
 }
 """Each kind has its own type of start, which the client only passes on from the previous page."""
 _COMPARISONS: Final = {each.kind: each.compare for each in _KINDS}
 _RESTORES: Final = {each.kind: each.restore for each in (DictCalls, SetCalls, CounterCalls)}
+
+
+def _date_page(page: Wire[DumpPage]) -> _DatedPage:
+    return from_wire(DumpPage, page), time.time()
 
 
 class _Administrator(Protocol):
@@ -129,7 +135,7 @@ def export_objects(
         raise NothingToExport(name, is_prefix=is_prefix)
 
     def dump(name: str, kind: str, start: StoredKey | int | None = None) -> _DatedPage:
-        return session.read(_DUMPS[kind], name, (start,), lambda page: (page, time.time()))
+        return session.read(_DUMPS[kind], name, (start,), _date_page)
 
     target = run_blocking(ExportFile, file)
     pages = deque[_DatedPage]()
@@ -143,17 +149,16 @@ def export_objects(
                 has_more = True
                 while has_more:
                     page, as_of = pages.popleft()
-                    rows, following, length, _ = page
-                    has_more = following is not None
-                    if following is not None:
-                        pages.appendleft(dump(each.name, each.type_name, following))
+                    has_more = page.following is not None
+                    if has_more:
+                        pages.appendleft(dump(each.name, each.type_name, page.following))
                     for chunks in target.list_chunks(each.name, each.type_name, page):
                         get = partial(session.read, DictCalls.get, chunks.name)
                         values = [get((key,)) for key in chunks.keys]
                         run_blocking(target.write_chunks, chunks, values)
                     run_blocking(target.write, each.name, each.type_name, page, as_of)
-                    count += len(rows)
-                    share = each.size * count // max(length, count) if has_more else each.size
+                    count += len(page.rows)
+                    share = each.size * count // max(page.length, count) if has_more else each.size
                     progress(min(done + share, total), total)
                 done += each.size
         run_blocking(target.finish)
@@ -214,7 +219,7 @@ class _ObjectPass:
         self.source = source
         self.queue = queue
         self._tally = Tally()
-        self.first_page: DumpPage = (), None, 0, {}
+        self.first_page = DumpPage((), following=None, length=0, limits={})
         """The beginning of what the store has."""
 
     @property
@@ -347,8 +352,8 @@ class _Import:
         self._pending.append((call, partial(self._note_first_page, target), batch))
         return target
 
-    def _note_first_page(self, target: _ObjectPass, page: DumpPage) -> None:
-        target.first_page = page
+    def _note_first_page(self, target: _ObjectPass, page: Wire[DumpPage]) -> None:
+        target.first_page = from_wire(DumpPage, page)
 
     def _send(self, target: _ObjectPass, batch: ImportBatch) -> None:
         lines = []
@@ -499,7 +504,7 @@ class _Import:
                 if y == DIFFERENT
             ]
         sizes = []
-        if keys and (source.limits or target.first_page[3] or not self._is_ample):
+        if keys and (source.limits or target.first_page.limits or not self._is_ample):
             Dict(self._session, source.name)._read_pages(
                 DictCalls.get_many, keys, lambda key, x: sizes.append(measure_key(key, x or b""))
             )
@@ -509,8 +514,8 @@ class _Import:
     def _plan(self, target: _ObjectPass) -> None:
         source = target.source
         tally = target.tally
-        _, _, length, given = target.first_page
-        limits = cast("ObjectLimits", given)
+        length = target.first_page.length
+        limits = cast("ObjectLimits", target.first_page.limits)
         plan = LimitPlan()
         if limits or source.limits is not None:
             has_changes = tally.growth.written.rows > 0 or limits != source.limits
@@ -525,15 +530,16 @@ class _Import:
     def _measure(self, target: _ObjectPass) -> Usage:
         """Return what an object holds. Only its bytes and its leased keys take a scan."""
         source = target.source
-        rows, following, length, limits = target.first_page
+        page = target.first_page
+        limits = page.limits
         evicts = bool(limits.get("evict"))
         if not (evicts or "bytes_max" in limits or "bytes_max" in (source.limits or ())):
-            return Usage(length)
-        usage = measure_page(source.kind, rows, evicts=evicts)
-        while following is not None:
-            page = self._session.read(_DUMPS[source.kind], source.name, (following,))
-            usage = usage.plus(measure_page(source.kind, page[0], evicts=evicts))
-            following = page[1]
+            return Usage(page.length)
+        usage = measure_page(source.kind, page.rows, evicts=evicts)
+        while page.following is not None:
+            answer = self._session.read(_DUMPS[source.kind], source.name, (page.following,))
+            page = from_wire(DumpPage, answer)
+            usage = usage.plus(measure_page(source.kind, page.rows, evicts=evicts))
         return usage
 
     # -- writing -----------------------------------------------------------------------------------

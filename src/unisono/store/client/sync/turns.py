@@ -13,7 +13,7 @@ from unisono.store.client.key_buffer import KeyBuffer
 from unisono.store.client.remote.requests import WriteDestination
 from unisono.store.client.sync.session import Session
 from unisono.store.limits import TURN_SECONDS_MIN
-from unisono.store.wire.calls import Step, StepResult, TransactionCalls, TurnCalls
+from unisono.store.wire.calls import Step, StepResult, TransactionCalls, TurnCalls, to_wire
 from unisono.store.wire.keys import StoredKey
 from unisono.store.wire.transactions import Cause, CommitRefusal, KeyAccess, TurnRequest
 
@@ -59,7 +59,7 @@ class Turn:
         allowance_ms = ceil((TURN_SECONDS_MIN + 2 * self._measure_run()) * 1000)
         request = TurnRequest(self._number, self.age, allowance_ms, self.runs_again)
         rows = {name: access.to_row() for name, access in accesses.items()}
-        arguments = steps, rows, list[object](request)
+        arguments = [*map(to_wire, steps)], rows, list[object](request)
         try:
             results, row = self._session.write(
                 to, TransactionCalls.commit_in_turn, arguments, is_fenced=is_fenced

@@ -30,7 +30,7 @@ from unisono.store.state.object_table import CatalogObject
 from unisono.store.state.operations import KeepTimers, encode_operation
 from unisono.store.state.tables import UNSET
 from unisono.store.state.timers import Timer, Timers
-from unisono.store.wire.calls import DumpPage
+from unisono.store.wire.calls import DumpPage, Wire, from_wire
 from unisono.store.wire.export_files import ExportFile, File, NothingToExport
 
 StrPath: TypeAlias = str | os.PathLike[str]
@@ -163,7 +163,7 @@ def export_objects(
 
 @runtime_checkable
 class _Dumpable(Protocol):
-    def dump(self, clock_ms: float, start: object, /) -> DumpPage:
+    def dump(self, clock_ms: float, start: object, /) -> Wire[DumpPage]:
         """Return the first page, or the one that the previous page has named."""
 
 
@@ -189,10 +189,9 @@ def _split_by_timers(
     if timers is None or timers.first_unstarted == UNSET or catalog.downtime.is_active:
         yield page, True
         return
-    rows, following, length, limits = page
-    for is_started, run in groupby(rows, lambda row: _is_started(timers.find(row[0]))):
-        yield ([*run], following, length, {}), is_started
-    yield ([], following, length, limits), True
+    for is_started, run in groupby(page.rows, lambda row: _is_started(timers.find(row[0]))):
+        yield page._replace(rows=[*run], limits={}), is_started
+    yield page._replace(rows=[]), True
 
 
 def _is_started(timer: Timer | None) -> bool:
@@ -203,9 +202,11 @@ def _dump(target: CatalogObject, clock_ms: int) -> Iterator[DumpPage]:
     """Yield the pages of an object, with its timers as they are at a time on its clock."""
     state = target.state
     assert isinstance(state, _Dumpable)
-    yield (page := state.dump(clock_ms, None))
-    while page[1] is not None:
-        yield (page := state.dump(clock_ms, page[1]))
+    page = from_wire(DumpPage, state.dump(clock_ms, None))
+    yield page
+    while page.following is not None:
+        page = from_wire(DumpPage, state.dump(clock_ms, page.following))
+        yield page
 
 
 def _guard_outside_paging(progress: Progress | None) -> Progress:

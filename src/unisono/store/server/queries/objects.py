@@ -8,7 +8,7 @@ from typing import TypeVar
 from unisono._base.errors import UsageError
 from unisono.store.limits import QUEUES_PER_WAIT_MAX
 from unisono.store.server.queries import Answer, Query, answers, register
-from unisono.store.server.watches import IdleConsumers, Page, Watches, read_changes
+from unisono.store.server.watches import IdleConsumers, Watches, read_changes
 from unisono.store.state.commands import QuerySpec
 from unisono.store.state.dictionary import DictState
 from unisono.store.state.job_queue import QueueState
@@ -22,7 +22,8 @@ from unisono.store.wire.calls import (
     QueueCalls,
     RawEvent,
     TransactionCalls,
-    as_row,
+    Wire,
+    to_wire,
 )
 from unisono.store.wire.keys import (
     OneKey,
@@ -74,7 +75,7 @@ def _either_contains(query: Query, key: StoredKey, other: bytes) -> bool:
 @answers(DictCalls.changes)
 def _changes(
     query: Query, prefix: str, after: int, skip: int, wait_ms: int | None
-) -> Answer[EventPage]:
+) -> Answer[Wire[EventPage]]:
     """Answer a watch of a prefix."""
     return _read_or_wait(query, check_prefix(prefix), after, skip, wait_ms)
 
@@ -82,13 +83,13 @@ def _changes(
 @answers(DictCalls.key_changes)
 def _key_changes(
     query: Query, key: StoredKey, after: int, skip: int, wait_ms: int | None
-) -> Answer[EventPage]:
+) -> Answer[Wire[EventPage]]:
     """Answer a watch of one key."""
     validate_key(key)
     return _read_or_wait(query, OneKey(key), after, skip, wait_ms)
 
 
-def _read_changes(query: Query, keys: Selection, after: int, skip: int) -> Page:
+def _read_changes(query: Query, keys: Selection, after: int, skip: int) -> EventPage:
     """Call `read_changes`. Position 0 is the start of the dict, whatever has preceded it."""
     history = _find_history(query)
     after = query.member.forgotten_dicts.translate(query.name, after) or history.first_revision
@@ -97,30 +98,30 @@ def _read_changes(query: Query, keys: Selection, after: int, skip: int) -> Page:
 
 def _read_or_wait(
     query: Query, keys: Selection, after: int, skip: int, wait_ms: int | None
-) -> Answer[EventPage]:
+) -> Answer[Wire[EventPage]]:
     """Return a page as `read_changes` does. Wait up to `wait_ms` if there is nothing to report."""
     for name, number in ("after", after), ("skip", skip), ("wait_ms", wait_ms or 0):
         validate_number(name, number, 0)
     page = _read_changes(query, keys, after, skip)
     if page.events or not page.is_current or wait_ms == 0:
-        return as_row(page)
+        return to_wire(page)
     return _wait_for_changes(query, keys, page.after, wait_ms / 1000 if wait_ms else None)
 
 
 @answers(DictCalls.wait_for_key)
-def _wait_for_key(query: Query, key: str, wait_ms: int) -> Answer[EventPage]:
+def _wait_for_key(query: Query, key: str, wait_ms: int) -> Answer[Wire[EventPage]]:
     """Answer like `changes` from now on, but report a key that exists as having just been put."""
     state = _read(query, DictState, query.name)
     revision = state.history.revision
     if (value := state.get(key)) is None:
         return _changes(query, key, revision, 0, wait_ms)
-    event: RawEvent = "put", key, value, revision
-    return as_row(([as_row(event)], revision, 0, True))
+    event = RawEvent("put", key, value, revision)
+    return to_wire(EventPage([to_wire(event)], after=revision, skip=0, is_current=True))
 
 
 async def _wait_for_changes(
     query: Query, keys: Selection, after: int, seconds: float | None
-) -> EventPage:
+) -> Wire[EventPage]:
     """Return the next page once there are events or progress to report, or after `seconds`."""
     if _find_history(query).revision == after:
         tables = query.member.key_watches
@@ -131,7 +132,7 @@ async def _wait_for_changes(
             )
         after = max(after, await tables[query.name].wait(keys, seconds))
         await query.take_turn()
-    return as_row(_read_changes(query, keys, after, 0))
+    return to_wire(_read_changes(query, keys, after, 0))
 
 
 def _list_queues(query: Query, others: tuple[bytes, ...]) -> list[bytes]:
