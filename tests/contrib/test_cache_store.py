@@ -15,7 +15,7 @@ from tests.rigs.processes.programs import wait_until
 from unisono import blocking, testing
 from unisono.contrib import _chunks, _django
 from unisono.contrib._django import Limits, Store, decode_value, encode_value
-from unisono.store.state import dictionary
+from unisono.store.state import dict_table, dictionary
 
 SMALL = Limits(bytes_max=20_000)
 PAGE = bytes(1_000)
@@ -129,6 +129,7 @@ def test_large_value_finishes_its_eviction(
     for start in range(0, 12_000, 6_000):
         store.entries.update(dict.fromkeys(map(str, range(start, start + 6_000)), 0))
     monkeypatch.setattr(dictionary, "KEYS_PER_COMMAND_MAX", 100)
+    monkeypatch.setattr(dict_table, "KEYS_PER_COMMAND_MAX", 100)
     store.write({"large": large}, inf)
     assert store.entries.count() < 4_000 and store.get("large") == large
 

@@ -28,7 +28,7 @@ from unisono.contrib._celery.receipts import Receipt
 from unisono.contrib._celery.sending import has_transactions
 from unisono.contrib._celery.store import CeleryStore
 from unisono.contrib._chunks import list_chunks
-from unisono.store.wire.calls import DictCalls, QueueCalls, TransactionCalls, make_step
+from unisono.store.wire.calls import DictCalls, QueueCalls, TransactionCalls, make_step, to_wire
 
 LOG: Final = logging.getLogger("unisono")
 RETRY_SECONDS: Final = 1.0
@@ -69,7 +69,7 @@ class Claim(NamedTuple):
         else:
             queue = self.store.open_queue(self.queue)._to.name
             deletion = make_step(QueueCalls.discard, queue, (self.job,))
-        steps = [deletion, receipt.as_step()]
+        steps = [to_wire(deletion), to_wire(receipt.as_step())]
         try:
             self.store.cluster._session.command(TransactionCalls.commit, "", (steps,), alone=True)
         except (blocking.JobGone, blocking.Conflict):

@@ -14,7 +14,7 @@ from unisono.store.client.aio.primitives import IS_BLOCKING, Call
 from unisono.store.client.key_buffer import KeyBuffer
 from unisono.store.client.recent_reads import RECENT_READS
 from unisono.store.client.unknown_fields import Draft, Scoped, describe_stored
-from unisono.store.wire.calls import DictCalls, KeyChanges, KeyRow
+from unisono.store.wire.calls import DictCalls, KeyChanges, KeyRow, from_wire
 from unisono.store.wire.keys import HEADER, HEADER_BYTES, StoredKey
 from unisono.store.wire.value_parts import Part
 
@@ -83,9 +83,12 @@ async def _fetch_and_send(
 async def _fetch_and_complete(
     items: _Items, key: StoredKey, revision: int, draft: Draft, puts: dict[StoredKey, bytes]
 ) -> None:
-    row = await items._session.read(DictCalls.entry, items._name, (key,))
-    if row is not None and HEADER.unpack_from(row[1])[0] == revision:  # or else the write fails
-        stored = describe_stored(items._values, row[1][HEADER_BYTES:])
+    answer = await items._session.read(DictCalls.entry, items._name, (key,))
+    if answer is None:
+        return
+    record = from_wire(KeyRow, answer).record
+    if HEADER.unpack_from(record)[0] == revision:  # or else the write fails
+        stored = describe_stored(items._values, record[HEADER_BYTES:])
         puts[key] = draft.complete(stored, is_job=False)
 
 
@@ -119,7 +122,7 @@ class WriteBacks:
     def note_read(self, items: _Items, row: KeyRow, value: object) -> None:
         """Remember what a key has held."""
         parts = RECENT_READS.find(value) if items._values.has_records else None
-        self._seen[items._name, row[0]] = _Seen(row[1], items, parts)
+        self._seen[items._name, row.key] = _Seen(row.record, items, parts)
         if parts is not None:
             self._scope.append(parts)
 
