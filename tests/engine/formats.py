@@ -256,6 +256,8 @@ def describe_ring_level_5() -> Iterator[str]:
     yield f"topics: {_numbers(topic for topic, level in TOPIC_LEVELS.items() if level == 5)}"
     crypto = PacketCrypto("aes256", "sha256", bytes(range(256)))
     yield f"fingerprint of stored settings: {stored_crypto.fingerprint(crypto).hex()}"
+    token = totem.Token(ONE, RING, 5, 7, 4, THREE, 8, 9, 0, [], TWO)
+    yield from _hex({"moving token": totem.encode_token(replace(token, keeps_moving=True))})
 
 
 Describe = Callable[[], Iterator[str]]

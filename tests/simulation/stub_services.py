@@ -17,6 +17,7 @@ from unisono.engine.ring_interface import (
     Multicast,
     SyncFinished,
 )
+from unisono.engine.wire.announcement import COROSYNC_LEVEL, RING_LEVELS
 from unisono.testing.simulator.packet_observer import HELLO
 
 APPLICATION: Final = b"app"
@@ -77,7 +78,8 @@ class StubServices:
         self._hellos_from.add(event.origin)
         if self._hellos_from >= self._members and not self.accepting:
             self.accepting = True
-            self._effects.append(SyncFinished(self._is_stream, self._ring))
+            level = RING_LEVELS.high if self._is_stream else COROSYNC_LEVEL
+            self._effects.append(SyncFinished(self._is_stream, self._ring, level))
 
     @property
     def agreed(self) -> bool:

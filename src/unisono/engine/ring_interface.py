@@ -60,12 +60,13 @@ class Multicast:
 class SyncFinished:
     """Notification that the services have synchronised on `ring` and normal traffic may resume.
 
-    `all_unisono` is True if all members are known to run Unisono. Every member computes the same
-    value.
+    `all_unisono` is True if all members are known to run Unisono. `level` is the highest ring
+    level that they all support, or 0. Every member computes the same values.
     """
 
     all_unisono: bool
     ring: RingId
+    level: int = 0
 
 
 @event

@@ -24,6 +24,7 @@ from unisono.engine.ring_interface import (
 from unisono.engine.totem import Start, Totem
 from unisono.engine.totem.ring_sequence import next_incarnation
 from unisono.engine.totem.wire import RingMessage, Token, decode
+from unisono.engine.wire.announcement import COROSYNC_LEVEL, RING_LEVELS
 
 SETTINGS = RingSettings(
     token_timeout_ns=1000 * MS,
@@ -46,12 +47,14 @@ class Ring(Harness[Totem]):
         *,
         settings: RingSettings = SETTINGS,
         all_unisono: bool = False,
+        level: int = RING_LEVELS.high,
         known: Collection[int] | None = None,
     ) -> None:
         """Start `count` nodes, whose nodelist is `known`."""
         super().__init__()
         self.known = None if known is None else [*map(NodeId, known)]
         self.all_unisono = all_unisono
+        self.level = level
         self.stored: dict[int, int] = {}
         self.deliveries: dict[int, list[tuple[int, bytes]]] = {}
         self.views: dict[int, list[ConfigurationChanged]] = {}
@@ -103,7 +106,8 @@ class Ring(Harness[Totem]):
                 self.views[number].append(effect)
                 self.events[number].append(effect)
                 if effect.kind is ConfigurationKind.REGULAR and self.auto_sync:
-                    finished = SyncFinished(self.all_unisono, effect.ring)
+                    level = self.level if self.all_unisono else COROSYNC_LEVEL
+                    finished = SyncFinished(self.all_unisono, effect.ring, level)
                     self.machines[number].submit(finished, self.now)
             case Log():
                 self.log_events[number].append(effect)

@@ -199,7 +199,7 @@ class Sync:
         context.is_synced = True
         for service in context.services:
             service.quorum_known()
-        context.effects.append(SyncFinished(context.all_unisono, context.ring))
+        context.effects.append(SyncFinished(context.all_unisono, context.ring, context.level))
         context.on_log(LogEvent.SYNC_FINISHED, context.ring.rep, context.ring.seq)
         for service in context.services:
             service.resumed()

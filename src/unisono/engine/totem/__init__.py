@@ -63,7 +63,8 @@ Departures from the paper
 Those marked (C) are Corosync's too. Most of the others apply only without Corosync members.
 
 * 5: an idle token is held instead of circulating (C), and by the last sender (`token_hold`). A busy
-  one may wait for more messages (`batching`), or carry them (`cargo`).
+  one may wait for more messages (`batching`), or carry them (`cargo`). On a small ring it keeps
+  moving for a while only if the sender keeps changing (`turns`).
 * 5.2: a gap is requested only after several visits (C), and then with back-off (`gaps`). Members
   take turns to answer (`retransmission`), in pieces if need be (`slices`).
 * 5.2: a message may become safe without two rotations (`acknowledgements`). Corosync members

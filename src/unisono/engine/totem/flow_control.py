@@ -5,7 +5,7 @@ members have queued. See fcc_calculate, fcc_rtr_limit and fcc_token_update in Co
 exec/totemsrp.c.
 
 A "message" here is a packet, which may hold many of the application's messages. A visit gets an
-`allowance`, and a hold that follows it gets `remaining_during_hold`. In both, new packets are also
+`allowance`, and a hold that follows it gets `allowance_during_hold`. In both, new packets are also
 subject to `limit_to_store`, and to the byte budget of `congestion`.
 """
 
@@ -87,11 +87,12 @@ class FlowControl:
         return allowed if 0 < allowed <= STORED_MESSAGES_MAX - self.window - stored else 0
 
     def remaining_during_hold(self, token: Token, sent: int) -> int:
-        """Return the window left during a hold, after other members' messages.
-
-        `sent` counts only the packets of the hold. Unlike `allowance`, this ignores max_messages.
-        """
+        """Return the window left in a hold, after its `sent` packets and other members' ones."""
         return self.window - sent - max(0, token.fcc - self.my_trc)
+
+    def allowance_during_hold(self, token: Token, sent: int) -> int:
+        """Return how many packets may leave back to back, as `allowance` does for a visit."""
+        return min(self._visit_max, self.remaining_during_hold(token, sent))
 
     def drop_stale_shares(self, token: Token) -> None:
         """Clear the other members' shares, which must be stale or forged once the ring is idle."""

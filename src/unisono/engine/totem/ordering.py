@@ -58,7 +58,7 @@ class Ordering:
     __slots__ = (
         "_context", "_delivery", "_effects", "_gaps", "_retransmission", "_slices", "cargo",
         "congestion", "flow", "queues",
-        "all_unisono", "is_optimized", "members", "recovery", "store", "successor",
+        "all_unisono", "is_optimized", "level", "members", "recovery", "store", "successor",
         "_this_seqno", "had_unsafe", "last_aru", "last_origin", "last_seq", "own_high", "resent",
         "sent_bytes", "seq_unchanged", "token_seq",
     )  # fmt: skip
@@ -101,6 +101,8 @@ class Ordering:
         """Whether the sync has shown that every member runs Unisono, and so has our extensions."""
         self.is_optimized = False
         """Whether the token need not move as Corosync expects: `all_unisono`, or a ring of one."""
+        self.level = 0
+        """The ring level that the sync has agreed on, which selects the later extensions."""
 
         # -- the last visit, and the hold that may have followed it --
         self.token_seq: int = SEQ_BEFORE_FIRST
@@ -147,6 +149,7 @@ class Ordering:
         self._gaps.reset(now)
         self._retransmission.begin(len(members), may_slice=recovery.may_slice)
         self._slices.begin()
+        self.level = 0
         self._set_all_unisono(all_unisono=False)
 
     def begin_sync(self) -> None:
@@ -157,6 +160,7 @@ class Ordering:
     def sync_finished(self, result: SyncFinished) -> None:
         """Send application messages again, with our extensions if all members have them."""
         self.queues.end_sync(all_unisono=result.all_unisono)
+        self.level = result.level
         self._set_all_unisono(all_unisono=result.all_unisono)
 
     def _set_all_unisono(self, *, all_unisono: bool) -> None:
@@ -446,6 +450,12 @@ class Ordering:
             return len(self.recovery.old_messages)
         queue = self.queues.current
         return queue.packets if queue.bytes_waiting else 0
+
+    @property
+    def holder(self) -> NodeId:
+        """The member that holds the idle token if the ring `is_optimized`: the last sender."""
+        origin = self.last_origin
+        return origin if origin in self.members else self.members[0]
 
     @property
     def needs_token(self) -> bool:

@@ -78,7 +78,7 @@ class TokenHold:
         """Hold or forward the token after a visit.
 
         `is_shared` says whether another member has sent since the previous visit, or may expect the
-        token because it had cargo then.
+        token because it had cargo then or was to keep moving.
         """
         ordering = self._ordering
         if self._membership.is_leaving and self.is_kept_for_leave and ordering.is_flushed():
@@ -102,6 +102,7 @@ class TokenHold:
         return self._membership.is_operational and self._ordering.is_beside_corosync
 
     def _begin_hold(self, token: Token, duration_ns: int, now: Nanos) -> None:
+        token.keeps_moving = False
         self.token = token
         self.held_since = now
         self.sent = 0
@@ -133,7 +134,7 @@ class TokenHold:
         flow = ordering.flow
         effects = self._context.effects
         was_unsafe = store.has_unsafe(token.seq)
-        allowed = flow.limit_to_store(token, store, flow.remaining_during_hold(token, self.sent))
+        allowed = flow.limit_to_store(token, store, flow.allowance_during_hold(token, self.sent))
         messages = ordering.originate(token, store, allowed, self._acks.try_request)
         if not messages:
             self.release(now)
@@ -246,9 +247,7 @@ class TokenHold:
                 self._acks.is_requested or not (ordering.had_unsafe or store.has_unsafe(token.seq))
             )
         )
-        origin = ordering.last_origin
-        holder = origin if origin in ordering.members else store.ring.rep
-        if not is_idle or holder != self._context.me:
+        if not is_idle or ordering.holder != self._context.me:
             self.idle_rotations = 0
             return 0
         if store.has_unsafe(token.seq):

@@ -81,9 +81,10 @@ class TokenRequests:
         """Return how long after its departure the token can be expected back without a request."""
         if self._batching.is_active:
             return 2 * BATCH_INTERVAL_NS
-        if not (self._ordering.sent_bytes or self._ordering.cargo.was_loaded):
+        ordering = self._ordering
+        if not (ordering.sent_bytes or ordering.cargo.was_loaded or self._sender.keeps_moving):
             return 0
-        # No member holds the token on the rotation that follows our messages or a cargo.
+        # No member holds the token on the rotation that follows our messages, a cargo or the mark.
         wait = RETURN_WAIT_ROTATIONS * self._sender.rotation_ns
         return min(max(wait, RETURN_WAIT_NS_MIN), RETURN_WAIT_NS_MAX)
 

@@ -49,6 +49,7 @@ class TokenSender:
             hold.
         forms_quickly: Whether the commit token has passed no Corosync member. Such a member would
             take an early copy for the sign to start the ring.
+        keeps_moving: Whether the token left here marked so, and has not returned yet.
         retransmits: How often the token has been retransmitted since the last visit.
         is_requested: Whether this node has sent a hold cancel since the last visit.
         wanted_by: Members that have requested the token since we last forwarded it, and have not
@@ -59,8 +60,8 @@ class TokenSender:
 
     __slots__ = (
         "_context", "_deadlines", "_last_sent", "_membership", "_must_return", "_ordering",
-        "_rotations", "_timeout_ns", "forms_quickly", "forwarded_at", "is_requested", "needed_by",
-        "retransmits", "rotation_ns", "silent_since", "wanted_by",
+        "_rotations", "_timeout_ns", "forms_quickly", "forwarded_at", "is_requested",
+        "keeps_moving", "needed_by", "retransmits", "rotation_ns", "silent_since", "wanted_by",
     )  # fmt: skip
 
     def __init__(self, context: Context, membership: Membership, ordering: Ordering) -> None:
@@ -81,6 +82,7 @@ class TokenSender:
         self.forwarded_at = 0
         self.rotation_ns = 0
         self.forms_quickly = False
+        self.keeps_moving = False
         self.is_requested = False
         self.wanted_by: set[NodeId] = set()
         self.needed_by: set[NodeId] = set()
@@ -89,6 +91,7 @@ class TokenSender:
         """Reset the timeout for a new ring, whose rotation time is not known yet."""
         self._timeout_ns = self._context.settings.token_retransmit_ns
         self._rotations.clear()
+        self.keeps_moving = False
         self.rotation_ns = 0
 
     def end(self) -> None:
@@ -108,6 +111,7 @@ class TokenSender:
             timeout = max(timeout, min(timeout * 3 // 2, 2 * min(self._rotations)))
         self._timeout_ns = max(RETRANSMIT_MIN_NS, min(timeout, 2 * interval_ns))
         self.retransmits = 0
+        self.keeps_moving = False
         self.is_requested = False
         self._deadlines[Timer.TOKEN_REQUEST] = NEVER
 
@@ -123,6 +127,7 @@ class TokenSender:
         me = self._context.me
         token.sender = me
         self.forwarded_at = now
+        self.keeps_moving = token.keeps_moving
         self.needed_by, self.wanted_by = self.wanted_by, self.needed_by
         self.wanted_by.clear()
         store = self._ordering.store

@@ -48,6 +48,10 @@ ENCAPSULATED: Final = 1
 PLAIN: Final = 2
 LOADED: Final = 3
 """The encapsulation value of a token that is followed by mcasts, each preceded by its length."""
+MOVING: Final = 4
+"""The encapsulation value of a token that keeps moving. A loaded one does so anyway."""
+MOVING_LEVEL: Final = 5
+"""The ring level from which the token may be marked so."""
 _LOADED_TOKEN: Final = bytes((TYPE_TOKEN, LOADED))
 _LEAVE: Final = bytes((TYPE_JOIN, 0, 0, 0, 0, 0))
 _MCAST_START: Final = Struct("<HBB").pack(MAGIC, VERSION, TYPE_MCAST)
@@ -123,6 +127,8 @@ class Token:
     target: int = 0
     cargo: "Sequence[Mcast]" = ()
     """The ring's latest messages, if they travel with the token instead of being multicast."""
+    keeps_moving: bool = False
+    """Whether it will complete another rotation before any member holds it."""
 
 
 @event
@@ -173,6 +179,7 @@ class CommitEntry:
     ring: RingId
     aru: int
     high_delivered: int
+    """Part of Corosync's format, so we fill it in. Neither program's recovery depends on it."""
     received_flg: int
     """1 if the member lacks none of the messages that others from that ring are known to have."""
 
@@ -331,8 +338,9 @@ def _decode_token(datagram: Buffer, ring: RingId) -> Token:
     end = TOKEN_LAYOUT.size + entries * RTR_LAYOUT.size
     cargo = _decode_cargo(datagram, end, ring) if encapsulated == LOADED else ()
     return Token(
-        sender, ring, seq, token_seq, aru, aru_addr, backlog, fcc, retrans_flg, rtr, target, cargo
-    )
+        sender, ring, seq, token_seq, aru, aru_addr, backlog, fcc, retrans_flg, rtr, target, cargo,
+        encapsulated == MOVING,
+    )  # fmt: skip
 
 
 def _decode_requests(datagram: Buffer, entries: int) -> list[Rtr]:
@@ -456,11 +464,15 @@ _DECODERS: Final[dict[int, Callable[[Buffer], RingMessage]]] = {
 
 def encode_token(token: Token) -> bytes:
     """Encode a token as 57 bytes plus 16 per retransmit request, followed by its cargo."""
+    if token.cargo:
+        encapsulated = LOADED
+    else:
+        encapsulated = MOVING if token.keeps_moving else 0
     head = TOKEN_LAYOUT.pack(
         MAGIC,
         VERSION,
         TYPE_TOKEN,
-        LOADED if token.cargo else 0,
+        encapsulated,
         token.sender,
         token.target,
         token.seq,

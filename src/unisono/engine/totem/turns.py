@@ -1,0 +1,70 @@
+"""Keeping the token moving while the members of a small ring take turns to send.
+
+A held token has to be requested, and the request and the token each wake a sleeping daemon. On a
+small ring that takes longer than waiting for a token that is under way. Corosync keeps it moving
+after every message; we spend that CPU time only while the sender keeps changing.
+
+The member that would hold the token decides, and sets `Token.keeps_moving`. The others then know
+that it will return, and do not request it.
+"""
+
+from collections import deque
+from typing import Final
+
+from unisono._base.ids import MS, NO_NODE, SECOND, Nanos
+from unisono.engine.totem.context import NEVER, Context
+from unisono.engine.totem.ordering import Ordering
+from unisono.engine.totem.token_sender import RETRANSMIT_MIN_NS
+from unisono.engine.totem.wire import MOVING_LEVEL
+
+MOVING_MEMBERS_MAX: Final = 4
+"""The largest ring whose token keeps moving. On others, half a rotation is the longer wait."""
+TURN_NS: Final = 4 * MS
+"""How long the token keeps moving after a change of sender; about as long as Corosync's does."""
+CHANGES_MIN: Final = 3
+"""The changes of sender that show a pattern. A single request and its reply do not."""
+STALL_PENALTY_NS: Final = 10 * SECOND
+"""How long the token is held as usual after it has stalled while it kept moving.
+
+Every hop is another chance to lose it, which on a lossy network costs more than a request does.
+"""
+
+
+class Turns:
+    """Watches how often the sender changes."""
+
+    __slots__ = ("_changes", "_context", "_last_origin", "_ordering", "_suspended_until")
+
+    def __init__(self, context: Context, ordering: Ordering) -> None:
+        self._context = context
+        self._ordering = ordering
+        self._last_origin = NO_NODE
+        """The sender of the latest message at the previous visit."""
+        self._changes = deque([-NEVER] * CHANGES_MIN, maxlen=CHANGES_MIN)
+        """The times of the latest visits that found the sender changed."""
+        self._suspended_until = 0
+
+    def on_return(self, away_ns: int, now: Nanos) -> None:
+        """Note how long a token that kept moving has taken to come back."""
+        if away_ns >= RETRANSMIT_MIN_NS:
+            self._suspended_until = now + STALL_PENALTY_NS
+
+    def on_messages(self, now: Nanos, *, have_others_sent: bool) -> None:
+        """Note a visit that has found new messages, or has sent some."""
+        origin = self._ordering.last_origin
+        if origin != self._last_origin or (have_others_sent and origin == self._context.me):
+            self._last_origin = origin
+            self._changes.append(now)
+
+    def should_keep_moving(self, now: Nanos) -> bool:
+        """Return True if another member is likely to send within a few rotations."""
+        ordering = self._ordering
+        changes = self._changes
+        return (
+            now - changes[-1] < TURN_NS
+            and changes[-1] - changes[0] < (CHANGES_MIN - 1) * TURN_NS
+            and now >= self._suspended_until
+            and ordering.level >= MOVING_LEVEL
+            and 1 < len(ordering.members) <= MOVING_MEMBERS_MAX
+            and ordering.seq_unchanged < self._context.settings.seqno_unchanged_const
+        )
