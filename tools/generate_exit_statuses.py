@@ -42,7 +42,7 @@ it reveals only why it cannot commit:
 OPTION: Final = re.compile(r"--[a-z-]+")
 AGENTS: Final = (
     "As for `unisono-fence-virt`, which [replaces them]"
-    "(../how-to/fence-virtual-machines.md#differences-from-fence_virt)"
+    "(../how-to/replace-fence-virtd.md#differences-from-fence_virt)"
 )
 REPLACEMENTS: Final = "[As for Corosync's program](compatibility.md#corosyncs-tools)"
 

@@ -43,7 +43,7 @@ from unisono.fencing.paths import fenced_endpoint
 from unisono.replication.protocol.pair import BOTH_WROTE
 from unisono.store.client.url import Url
 
-HOW_TO = Path(__file__).parents[2] / "docs" / "how-to" / "fence-virtual-machines.md"
+HOW_TO = Path(__file__).parents[2] / "docs" / "how-to" / "fence-one-host.md"
 FENCED = Commands("unisono-fenced", "unisono-fenced")
 HEALTHY_HOST: dict[str, Any] = {
     "hypervisors": {},

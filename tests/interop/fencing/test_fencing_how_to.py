@@ -13,14 +13,19 @@ from tests.interop.requirements import skip_without
 from tests.rigs.namespaces.network import Namespace, Network
 from tests.rigs.namespaces.ring import BIN
 
-PAGE = Path(__file__).parents[3] / "docs" / "how-to" / "fence-virtual-machines.md"
+GUIDES = Path(__file__).parents[3] / "docs" / "how-to"
 HOST, MACHINE = 1, 2
-PLACES = {"1. On the host": HOST, "2. On each machine": MACHINE, "By hand": MACHINE}
+PLACES = {
+    "1. On the host": HOST,
+    "2. In each VM": MACHINE,
+    "Use Unisono's agent": MACHINE,
+    "Fence by hand": MACHINE,
+}
 """The sections whose commands are run, and the host on which each runs."""
 STEPS = {
     "1. Check the configuration": HOST,
     "2. Change over": HOST,
-    "3. Try it from a machine": MACHINE,
+    "3. Try it from a VM": MACHINE,
 }
 KEY = "/etc/cluster/fence_xvm.key"
 OWN_FILES = """set -e
@@ -68,14 +73,13 @@ def daemon(host: Namespace) -> Iterator[None]:
 
 @pytest.mark.slow
 def test_setup_guide_commands_produce_documented_output(tmp_path: Path) -> None:
-    skip_without(*TOOLS)
+    skip_without(*TOOLS, "fence_xvm")
     pytest.importorskip("libvirt", reason="pip install '.[libvirt]'")
     with closing(Network(2)) as network:
         host, machine = network.host(HOST), network.host(MACHINE)
         host.ip("link set eth0 down\nlink set eth0 name virbr0\nlink set virbr0 up")
         for place in (host, machine):
             run(place, OWN_FILES)
-        run(machine, "mkdir /run/sbin; mount --bind /run/sbin /usr/sbin")
         with Libvirtd(host, tmp_path) as hypervisor:
             for name in ("web1", "web2"):
                 hypervisor.start_guest(name)
@@ -87,17 +91,21 @@ def follow(host: Namespace, machine: Namespace) -> None:
     places = {HOST: host, MACHINE: machine}
     ran = 0
     with ExitStack() as stack:
-        for place, command, shown in commands(PAGE.read_text()):
+        for place, command, shown in commands((GUIDES / "fence-one-host.md").read_text()):
             if command.startswith("systemctl"):
                 assert command == "systemctl enable --now unisono-fenced"
                 stack.enter_context(daemon(host))
             elif command.startswith("scp"):
                 machine.write(KEY, host.path(KEY).read_bytes(), 0o400)
+            elif command.startswith("apt"):
+                assert command == "apt install fence-virt"
             else:
+                if "link-tools" in command:  # the guide links our agent in place of the package
+                    run(machine, "mkdir /run/sbin; mount --bind /run/sbin /usr/sbin")
                 output = run(places[place], command)
                 assert matches_documented(shown, output), f"{command}\n{output}"
             ran += 1
-    assert ran == 9
+    assert ran == 11
 
 
 @pytest.mark.slow
@@ -114,7 +122,8 @@ def test_replacing_fence_virtd_is_transparent_to_agents(
                 hypervisor.start_guest(name)
             before = host.start("fence_virtd", "-F", "-p", "/run/pid")
             answers = []
-            for place, command, shown in commands(PAGE.read_text(), STEPS):
+            page = (GUIDES / "replace-fence-virtd.md").read_text()
+            for place, command, shown in commands(page, STEPS):
                 if command == "systemctl disable --now fence_virtd":
                     answers.append(run(machine, "fence_xvm -k /etc/fence_virt.key -o list"))
                     before.terminate()

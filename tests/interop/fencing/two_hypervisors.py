@@ -160,7 +160,7 @@ class TwoHypervisors:
     def add_guest_device(self) -> None:
         """Give the guests' cluster the device that the manual describes, with Debian's agent."""
         self.wait_for(self.observer, "crm_mon -1 | grep 'Online.*host3 host4 host5'")
-        shell(self.observer, read_blocks("fence-virtual-machines.md", "3. In the cluster")[0])
+        shell(self.observer, read_blocks("fence-one-host.md", "3. In the cluster")[0])
         self.wait_for(self.observer, "crm_mon -1 | grep 'fence_xvm.*Started'")
 
     def kill(self, *numbers: int) -> None:
