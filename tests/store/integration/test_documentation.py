@@ -1,5 +1,6 @@
 """Run the code samples from the how-to on replicated objects."""
 
+import ast
 import asyncio
 import re
 import subprocess
@@ -8,6 +9,7 @@ from typing import Any
 
 import pytest
 
+import unisono
 from tests.store.programs.host import SECONDS_MAX, WebHost
 from unisono.testing import Cluster
 
@@ -36,6 +38,24 @@ def test_first_samples_share_state_between_processes(tmp_path: Path) -> None:
         host.start_member()
         assert run("carts:") == "carts: ['ann']\n"
         assert [run("visitor") for _ in range(2)] == [f"You are visitor {n}\n" for n in (1, 2)]
+
+
+def test_sample_of_methods_works_and_operators_fail() -> None:
+    cluster = Cluster(1)
+    code = compile(code_with("online.add"), PAGE, "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+
+    async def main() -> None:
+        cluster.start_members()
+        async with cluster.connect(1) as node:
+            names: dict[str, Any] = {"cluster": node, "unisono": unisono}
+            await eval(code, names)  # noqa: S307  # the manual
+            for empty in names["codes"], names["online"]:
+                assert empty
+                for use in len, iter, lambda each: each["ann"], lambda each: "ann" in each:
+                    with pytest.raises(TypeError):
+                        use(empty)
+
+    cluster.run(main())
 
 
 def test_samples_of_the_page_on_locks_work(capsys: pytest.CaptureFixture[str]) -> None:
