@@ -184,7 +184,7 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
             "Maximum number of messages that all nodes together send per token rotation."),
         count("max_messages", 17,
             "Maximum number of messages that one node sends per token visit. While a node holds "
-            "the token of an idle ring, only `window_size` limits it."),
+            "the token of an idle ring, it limits each burst, and `window_size` their total."),
         keyword("cancel_token_hold_on_retransmit", "no", "yes no",
             "Do not hold the token while retransmissions are requested.", reload=True,
             if_invalid=_USES_DEFAULT),
