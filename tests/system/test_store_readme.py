@@ -14,8 +14,8 @@ ROOT = Path(__file__).resolve().parents[2]
 @pytest.mark.slow
 def test_examples_work(tmp_path: Path) -> None:
     blocks = re.findall(r"(?s)```\w+\n(.*?)```", (ROOT / "README.md").read_text())
-    start, store, program, corosync = blocks
-    session = f"{start}{store}$ python example.py\n{corosync}"
+    start, corosync, store, program = blocks
+    session = f"{start}{corosync}{store}$ python example.py\n"
     lines = re.findall(r"(?m)^\$ (?!make )(?:sudo )?(.*)", session)
     script = "\n".join(["trap 'kill %1; wait' EXIT", *lines]).replace("/etc/corosync/", "")
     (tmp_path / ".venv").symlink_to(sys.prefix)
