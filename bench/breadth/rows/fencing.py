@@ -118,7 +118,7 @@ def use_cpg_backend(lab: Lab, stack: ExitStack, n: int) -> None:
         "ccc",
     )
     stack.push(hosts)
-    hosts.lab.start(client=False)
+    hosts.lab.form()
     for host in hosts.hosts:
         numbers, space = range(n * (host - 1) // 3, n * host // 3), hosts.network.host(host)
         domains = "".join(map(describe_domain, numbers))
