@@ -234,7 +234,7 @@ def _unused_link(it: Difference) -> bool:
 KNOWN: Final[dict[str, Callable[[Difference], bool]]] = {
     "A negative `config_version`": _refuses("totem.config_version", -1),
     "An invalid watchdog or resource limit": _refuses("resources.watchdog_device", "none"),
-    "An invalid value for a key of ours": _refuses("totem.failover_timeout", "3s"),
+    "An invalid value for a key that only Unisono has": _refuses("totem.failover_timeout", "3s"),
     "A reload of a file that cannot start": _cannot_start,
     "A reload that a restart would turn into a split": _would_split,
     "A harmless mistake": _is_tolerated,
