@@ -9,7 +9,7 @@ from enum import IntEnum
 from types import NoneType
 from typing import Annotated, Any, get_args, get_origin, get_type_hints
 
-from tools.pages import REFERENCE, finish
+from tools.pages import REFERENCE, ROOT, finish, quote_file
 from unisono.ais.limits import AIS_ITEMS_MAX
 from unisono.ais.wire import ckpt, clm, evt, lck, msg, objects
 from unisono.ais.wire.messages import MESSAGES
@@ -49,9 +49,7 @@ release for error messages, which may be empty. `Welcome` returns the chosen lev
 
 This C program stores a value in a checkpoint:
 
-```{{literalinclude}} ../../examples/ais_client.c
-:language: c
-```
+{quote_file(ROOT / "examples" / "ais_client.c")}
 
 ## Frames
 

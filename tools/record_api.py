@@ -134,8 +134,8 @@ class Recorder:
                     self.names.setdefault(definition, f"{module}.{name}")
         self.supporting: list[Definition] = []
         reference = "".join(path.read_text() for path in RECORD.parent.glob("python*.md"))
-        # The reference shows `Name()` for a class whose instances only Unisono creates.
-        self._not_constructed = set(re.findall(r":: ([\w.]+)\(\)", reference))
+        # The reference lists `Name()` for a class whose instances only Unisono creates.
+        self._not_constructed = set(re.findall(r"(?m)^(unisono[\w.]+)\(\)$", reference))
 
     def annotation(self, module: str, node: ast.expr) -> str:
         """Return a type, with its aliases expanded."""

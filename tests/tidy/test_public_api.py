@@ -29,7 +29,7 @@ def test_api_is_as_recorded() -> None:
 def test_reference_lists_the_recorded_names() -> None:
     """One sentence covers `ais.blocking`, and a generated page the standard's functions."""
     text = "".join(path.read_text() for path in RECORD.parent.glob("python*.md"))
-    documented = set(re.findall(r"^\.\. (?:auto\w+|py:\w+):: ([\w.]+)", text, re.MULTILINE))
+    documented = set(re.findall(r"^Full name: `([\w.]+)`$", text, re.MULTILINE))
     api = read_api()
     # `StopFlag` is any kind of event, as the docstrings say.
     recorded = {name for name in api[SUPPORTING] if not name.endswith(".StopFlag")} | {
@@ -39,10 +39,9 @@ def test_reference_lists_the_recorded_names() -> None:
         if not lines[0].startswith(("alias", "module")) and module != "unisono.ais.blocking"
         if not name.startswith(("sa", "SA_")) or module != "unisono.ais.sa"
     }
-    aliases = {"unisono.ais.LeaseLost"}
-    # Sphinx needs a target for the aliases and new types that the record expands.
-    expanded = {name for name in documented if name.startswith("unisono._base.ids.")} - recorded
-    assert documented - aliases - expanded - {"Watch"} == recorded
+    in_prose = {"unisono.__version__", "unisono.ais.sa.VERSION", "unisono.ais.sa.SaAisErrorT"}
+    assert all(f"`{name.removeprefix('unisono.ais.')}`" in text for name in in_prose)
+    assert documented | in_prose == recorded
 
 
 @pytest.mark.parametrize("module", [each for each in MODULES if ".contrib." not in each])

@@ -17,6 +17,7 @@ import pytest
 
 import unisono
 from tests.support.requirements import REQUIREMENTS, covering_tests
+from tools.pages import list_anchors, list_headings
 from unisono.cli.main import usage
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -55,9 +56,9 @@ def read_prose(page: Path) -> str:
     return re.sub(r"(?ms)^ *```.*?^ *```", "", page.read_text())
 
 
+@cache
 def anchors(page: Path) -> set[str]:
-    headings = re.findall(r"(?m)^#+ (.*)", read_prose(page))
-    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+    return {*list_anchors(list_headings(page.read_text()))}
 
 
 def broken_links(page: Path) -> Iterator[str]:
