@@ -13,11 +13,11 @@ from math import ceil
 from typing import Any, Final
 
 from tests.interop.engine.everyday_faults.scoring import TARGETS
-from tools.pages import ROOT, finish
+from tools.pages import ROOT, fill_parts, finish
 
 RESULTS: Final = ROOT / "tests" / "interop" / "engine" / "everyday_faults" / "results.json"
 FIGURE: Final = ROOT / "docs" / "_static" / "everyday-faults.svg"
-SUMMARY: Final = ROOT / "docs" / "explanation" / "everyday-faults.inc"
+PAGE: Final = ROOT / "docs" / "explanation" / "everyday-faults.md"
 PANEL_WIDTH, HEIGHT = 290, 356
 LEFT, TOP, SIDE = 56, 56, 216
 """The position and size of each panel's square plot area."""
@@ -116,4 +116,5 @@ if __name__ == "__main__":
     measured = json.loads(RESULTS.read_text())
     if measured["errors"]:
         sys.exit(f"{RESULTS} is incomplete, because some seeds failed: {measured['errors']}")
-    sys.exit(finish({FIGURE: figure(measured), SUMMARY: summary(measured)}))
+    page = fill_parts(PAGE, "totals", lambda _: summary(measured))
+    sys.exit(finish({FIGURE: figure(measured), PAGE: page}))

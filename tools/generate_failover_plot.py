@@ -11,11 +11,11 @@ from collections.abc import Iterator
 from math import ceil, floor, log10
 from typing import Any, Final, NamedTuple
 
-from tools.pages import ROOT, finish
+from tools.pages import ROOT, fill_parts, finish
 
 RESULTS: Final = ROOT / "bench" / "engine" / "failover_scaling.json"
 FIGURE: Final = ROOT / "docs" / "_static" / "failover.svg"
-TABLE: Final = ROOT / "docs" / "_static" / "failover.csv"
+PAGE: Final = ROOT / "docs" / "explanation" / "failover.md"
 PANEL_WIDTH, HEIGHT = 290, 320
 LEFT, RIGHT, TOP, BOTTOM = 58, 18, 40, 84
 """The margins around each panel's plot area."""
@@ -109,18 +109,25 @@ def figure(rows: list[Row]) -> str:
 
 
 def table(rows: list[Row]) -> str:
-    """Return the figures as CSV, with both modes side by side in each cell."""
-    lines = ["Nodes,Failover time (s),Packets during failover,Heartbeats/s idle,Heartbeats/s busy"]
+    """Return the figures as a Markdown table, with both modes side by side in each cell."""
+    lines = [
+        (
+            "| Nodes | Failover time (s) | Packets during failover "
+            "| Heartbeats/s idle | Heartbeats/s busy |"
+        ),
+        "|--:|--:|--:|--:|--:|",
+    ]
     by_key = {(row["nodes"], row["mode"]): row for row in rows}
     for nodes in sorted({row["nodes"] for row in rows}):
         pair = [by_key[nodes, mode] for mode in MODES if (nodes, mode) in by_key]
         cells = [" / ".join(f"{row['failover_ms'] / 1000:.2f}" for row in pair)]
         for field in ("failover_packets", "idle_heartbeats", "busy_heartbeats"):
             cells.append(" / ".join(f"{row[field]:,}" for row in pair))
-        lines.append(",".join([str(nodes), *(f'"{cell}"' for cell in cells)]))
+        lines.append(f"| {nodes} | {' | '.join(cells)} |")
     return "\n".join(lines) + "\n"
 
 
 if __name__ == "__main__":
     results = json.loads(RESULTS.read_text())
-    sys.exit(finish({FIGURE: figure(results), TABLE: table(results)}))
+    page = fill_parts(PAGE, "figures", lambda _: table(results))
+    sys.exit(finish({FIGURE: figure(results), PAGE: page}))
