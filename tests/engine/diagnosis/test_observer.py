@@ -9,8 +9,9 @@ from tests.support.cases import in_one_test
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.diagnosis import Observer, Reading
-from unisono.engine.diagnosis.exchange import SHARED_INCIDENTS_MAX, encode_incidents
+from unisono.engine.diagnosis.exchange import SHARED_INCIDENTS_MAX, encode_incidents, encode_request
 from unisono.engine.diagnosis.history import INCIDENTS_MAX, Incident, Subject
+from unisono.engine.diagnosis.memories import MESSAGES_MAX
 from unisono.engine.diagnosis.observer import SERIES_POINTS_MAX
 from unisono.engine.incidents import Kind
 from unisono.engine.net.links.events import CONTROL_BYTES_MAX
@@ -146,6 +147,58 @@ def test_own_fault_is_pushed_and_survives_a_restart() -> None:
     assert incident["end"] is not None
 
 
+def test_restarted_node_learns_the_earlier_rings_and_its_own_reports() -> None:
+    nodes = Nodes()
+    ring(nodes, "joined: 1 2")
+    nodes.log(2, LogEvent.DISK_WRITE_SLOW, 2, 5_000, "ringid_2")
+    nodes.log(1, LogEvent.DISK_WRITE_SLOW, 1, 4_000, "ringid_1")
+    nodes.log(2, LogEvent.VIEW_INSTALLED, 1, 4, "A new membership was formed. Members joined: 1 2")
+    nodes.wait(3)
+    nodes.log(2, LogEvent.VIEW_INSTALLED, 2, 8, "A new membership was formed. Members left: 1")
+    nodes.wait(3)
+    nodes.observers[NodeId(1)] = nodes.create(NodeId(1), 2)
+    nodes.wait(1)
+    nodes.log(2, LogEvent.VIEW_INSTALLED, 1, 12, "A new membership was formed. Members joined: 1")
+    diagnosis = nodes.pulled()
+    assert [(x["reporter"], x["ring"]["left"]) for x in diagnosis["observations"]] == [
+        (2, []),
+        (2, [1]),
+    ]
+    assert {(x["reporter"], x["value"]) for x in of_kind(diagnosis, "slow_disk")} == {
+        (1, 4_000),
+        (2, 5_000),
+    }
+    assert sorted(x["reporter"] for x in of_kind(diagnosis, "started")) == [1, 1, 2]
+
+
+def test_peer_gives_each_occurrence_but_only_to_those_who_ask_for_memories() -> None:
+    nodes = Nodes()
+    for seconds in (1, 2, 3):
+        nodes.log(2, LogEvent.LINK_DOWN, 1, 0)
+        nodes.wait(seconds)
+        nodes.log(2, LogEvent.LINK_UP, 1, 0)
+        nodes.wait(5)
+    peer = nodes.observers[NodeId(2)]
+    peer.receive(NodeId(1), encode_request(1, nodes.now), nodes.now, EPOCH_NS)
+    assert {message.payload[0] for message in peer.drain()} == {2, 3}
+    nodes.wait(1)
+    (outage,) = nodes.pulled()["observations"]
+    assert [end - start for start, end in outage["earlier"]] == [1, 2]
+
+
+def test_memories_of_a_large_cluster_are_bounded_and_leave_no_hole() -> None:
+    nodes = Nodes()
+    members = " ".join(map(str, range(1, 61)))
+    for number in range(40):
+        nodes.log(
+            2, LogEvent.VIEW_INSTALLED, 1, number, f"It was formed. Members joined: {members}"
+        )
+        nodes.wait(1)
+    nodes.observers[NodeId(1)] = nodes.create(NodeId(1), 2)
+    times = [each["start"] - EPOCH_NS / SECOND for each in nodes.pulled()["observations"]]
+    assert times == [*range(40 - MESSAGES_MAX, 40)]
+
+
 def test_peers_do_not_learn_which_client_is_lagging() -> None:
     nodes = Nodes()
     nodes.log(2, LogEvent.CLIENT_BACKLOG_STARTED, 2, 77, "pid 77, group payroll")
@@ -189,7 +242,8 @@ def test_latency_is_not_taken_for_a_clock_offset() -> None:
 
 def test_corrupted_messages_are_dropped_or_yield_valid_bounded_reports() -> None:
     nodes, random = Nodes(), Random(1)
-    nodes.log(2, LogEvent.DISK_WRITE_SLOW, 2, 5_000, "ringid_2")
+    for _ in range(2):  # a repetition adds a memory to the answer
+        nodes.log(2, LogEvent.DISK_WRITE_SLOW, 2, 5_000, "ringid_2")
     nodes.pulled()
     for _ in range(1_500):
         message = bytearray(random.choice(nodes.messages))

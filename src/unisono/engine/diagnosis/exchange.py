@@ -3,6 +3,7 @@
 A node pushes its own faults when they change, because it may be gone by the time an administrator
 asks. Everything else is pulled while a client is reading the diagnosis, which also repairs lost
 pushes. A healthy cluster that nobody is watching sends nothing.
+`memories` describes the rest of an answer.
 
 In the messages, all integers are big-endian. A message starts with its type and the sender's
 incarnation, and messages of unknown types are ignored. Times are sent as ages, so the clocks need
@@ -21,13 +22,16 @@ from typing import Final, NamedTuple
 from unisono._base.errors import WireError
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.limits import LINKS_MAX, NODES_MAX
+from unisono.engine.diagnosis import memories
 from unisono.engine.diagnosis.history import (
+    EARLIER_MAX,
     PRIVATE_DETAILS,
     History,
     Incident,
     Subject,
     choose_victim,
 )
+from unisono.engine.diagnosis.memories import Memory
 from unisono.engine.incidents import SELF_OBSERVED_KINDS, Kind
 from unisono.engine.net.links.events import CONTROL_BYTES_MAX, SendControl, Topic
 
@@ -38,11 +42,13 @@ REQUEST_INTERVAL_PER_PEER_NS: Final = 50 * MS
 """Together, the minimum time between two rounds of requests."""
 SHARED_INCIDENTS_MAX: Final = 48
 """The number of incidents that a node sends on request, and that it keeps of each peer."""
+RINGS_MAX: Final = 32
+"""The number of rings from before its own start that a node keeps of each peer."""
 UNCONFIRMED_NS: Final = 60 * SECOND
 """An ongoing incident has ended if the peer's answers have not included it for this long."""
 DETAIL_BYTES_MAX: Final = 255
 _LOCAL_KINDS: Final = frozenset((Kind.RING, Kind.TOKEN_LOST))
-"""The kinds that are not shared, because every member observes them itself."""
+"""The kinds that are not reported, because every member observes them itself."""
 _U32_MAX: Final = 0xFFFF_FFFF
 _ONGOING: Final = _U32_MAX
 _NO_LINK: Final = 0xFF
@@ -83,21 +89,27 @@ class Exchange:
 
     __slots__ = (
         "_history", "_incarnation", "_outbox", "_read_row", "_request_at", "malformed", "peers",
-        "answers",
+        "answers", "former", "_me", "_started_at",
     )  # fmt: skip
 
     def __init__(
         self,
+        me: NodeId,
         incarnation: int,
         history: History,
         read_row: Callable[[Nanos], tuple[Summary, list[Cell]]],
+        now: Nanos,
     ) -> None:
+        self._me = me
+        self._started_at = now
         self._incarnation = incarnation
         self._history = history
         self._read_row = read_row
         self._request_at: int | None = None
         self._outbox: list[SendControl] = []
         self.peers: dict[NodeId, PeerReports] = {}
+        self.former = PeerReports()
+        """What this node's earlier processes have reported."""
         self.answers = 0
         """The number of requests that were answered."""
         self.malformed = 0
@@ -112,7 +124,8 @@ class Exchange:
         if self._request_at is None or now >= self._request_at:
             interval = REQUEST_INTERVAL_NS + len(self.peers) * REQUEST_INTERVAL_PER_PEER_NS
             self._request_at = now + interval
-            self._send(self.peers, [encode_request(self._incarnation, now)])
+            uptime = memories.encode_uptime(now - self._started_at)
+            self._send(self.peers, [encode_request(self._incarnation, now) + uptime])
 
     def push(self, nodes: Iterable[NodeId], incidents: list[Incident], now: Nanos) -> None:
         """Send incidents to `nodes`."""
@@ -132,19 +145,44 @@ class Exchange:
             self.malformed += 1
             return
         if isinstance(content, Request):
-            self._answer(node, content, now, wall_ns)
+            self._answer(node, incarnation, content, now, wall_ns)
         elif isinstance(content, RowPart):
             peer.on_row(incarnation, content, now, wall_ns)
+        elif isinstance(content, Recollection):
+            for memory in content.memories:
+                self._recall(node, incarnation, memory, now)
         elif content is not None:
             shared = [item for item in content if _may_report(node, item.subject)]
             peer.on_incidents(incarnation, shared, now)
+
+    def _recall(self, node: NodeId, incarnation: int, memory: Memory, now: Nanos) -> None:
+        incident = memory.incident
+        peer = self.peers[node]
+        if memory.reporter == self._me:
+            is_over = memory.incarnation != self._incarnation and incident.end is not None
+            if is_over and _may_report(self._me, incident.subject):
+                self.former.on_incidents(memory.incarnation, [incident], now)
+        elif (memory.reporter, memory.incarnation) != (node, incarnation):
+            self.malformed += 1
+        elif incident.ring is not None:
+            peer.on_ring(incarnation, incident)
+        elif _may_report(node, incident.subject):
+            peer.on_incidents(incarnation, [incident], now)
+
+    def find_earlier_rings(self) -> tuple[NodeId, list[Incident]]:
+        """Return the peer that has the longest memory, and its rings from before this process."""
+        known = [(node, peer.rings) for node, peer in self.peers.items() if peer.rings]
+        witness, rings = min(known, key=lambda each: each[1][0].start, default=(self._me, []))
+        return witness, [each for each in rings if each.start < self._started_at]
 
     def drain(self) -> list[SendControl]:
         """Remove and return the messages to send."""
         outbox, self._outbox = self._outbox, []
         return outbox
 
-    def _answer(self, node: NodeId, request: Request, now: Nanos, wall_ns: int) -> None:
+    def _answer(
+        self, node: NodeId, incarnation: int, request: Request, now: Nanos, wall_ns: int
+    ) -> None:
         peer = self.peers[node]
         if peer.answered_at is not None and now - peer.answered_at < ANSWER_INTERVAL_NS:
             return
@@ -152,8 +190,21 @@ class Exchange:
         self.answers += 1
         shared = [item for item in self._history if item.subject.kind not in _LOCAL_KINDS]
         self.push([node], shared, now)
+        if request.uptime_ns is not None:
+            recalled = self._list_memories(node, incarnation, now - request.uptime_ns)
+            header = _HEADER.pack(memories.MESSAGE_TYPE, self._incarnation)
+            self._send([node], memories.encode_memories(header, recalled, now))
         row = encode_row(self._incarnation, request, wall_ns, *self._read_row(now))
         self._send([node], list(row))
+
+    def _list_memories(self, node: NodeId, incarnation: int, started_at: int) -> list[Memory]:
+        """Return what a peer lacks, newest first, so that a cut leaves no hole in the history."""
+        rings = [each for each in self._history if each.ring and each.start < started_at]
+        repeated = [x for x in self._history if x.earlier and x.subject.kind not in _LOCAL_KINDS]
+        own = *rings[-RINGS_MAX:], *map(_without_private_detail, repeated)
+        recalled = [Memory(self._me, self._incarnation, each) for each in own]
+        recalled += self.peers[node].list_former(node, incarnation)
+        return sorted(recalled, key=lambda memory: -memory.incident.last)
 
     def _send(self, nodes: Iterable[NodeId], messages: list[bytes]) -> None:
         self._outbox += [
@@ -175,13 +226,17 @@ def _without_private_detail(incident: Incident) -> Incident:
 class PeerReports:
     """The latest reports of one peer. Its incidents are kept when it restarts."""
 
-    __slots__ = ("_incarnation", "_incidents", "_parts", "answered_at", "clock_ahead_ns", "summary")
+    __slots__ = (
+        "_incarnation", "_incidents", "_parts", "answered_at", "clock_ahead_ns", "rings", "summary",
+    )  # fmt: skip
 
     def __init__(self) -> None:
         self._incarnation = 0
         self._incidents: dict[tuple[int, int], tuple[Incident, Nanos]] = {}
         """Each incident and when it was last received, by incarnation and number."""
         self._parts: dict[int, tuple[list[Cell], Nanos]] = {}
+        self.rings: list[Incident] = []
+        """Those of the peer's current process from before the local one, oldest first."""
         self.summary: Summary | None = None
         self.clock_ahead_ns = 0
         """The smallest offset of the peer's wall clock that network delay cannot explain."""
@@ -203,6 +258,19 @@ class PeerReports:
         """The peer's incidents, with times on the local clock."""
         return [incident for incident, _ in self._incidents.values()]
 
+    def list_former(self, node: NodeId, current: int) -> Iterator[Memory]:
+        """Yield what the peer's processes before the incarnation `current` have reported."""
+        for (incarnation, _), (incident, received_at) in self._incidents.items():
+            if incarnation != current:
+                end = received_at if incident.end is None else incident.end
+                yield Memory(node, incarnation, replace(incident, end=end))
+
+    def on_ring(self, incarnation: int, ring: Incident) -> None:
+        """Store a ring. One that is known keeps its time, which would vary with the delay."""
+        self._on_incarnation(incarnation)
+        if all(each.number != ring.number for each in self.rings):
+            self.rings = sorted([*self.rings, ring], key=lambda each: each.number)[-RINGS_MAX:]
+
     def on_row(self, incarnation: int, row: RowPart, now: Nanos, wall_ns: int) -> None:
         """Store a part of the row, which a peer sends after its incidents."""
         self._on_incarnation(incarnation)
@@ -223,8 +291,8 @@ class PeerReports:
             known = self._incidents.get((incarnation, incident.number))
             if known is not None and known[0].revision > incident.revision:
                 continue  # reordered
-            if known is not None:  # a time is late by the network delay, so the earliest is best
-                incident.start = min(incident.start, known[0].start)
+            if known is not None:
+                _complete(incident, known[0])
             self._incidents[incarnation, incident.number] = incident, now
         while len(self._incidents) > SHARED_INCIDENTS_MAX:
             victim = choose_victim(self.incidents)
@@ -236,9 +304,23 @@ class PeerReports:
         """End the incidents of the peer's previous process, if it has restarted."""
         if incarnation != self._incarnation:
             self._incarnation = incarnation
+            self.rings = []
             for incident, received_at in self._incidents.values():
                 if incident.end is None:
                     incident.end = received_at
+
+
+def _complete(incident: Incident, known: Incident) -> None:
+    """Add what an earlier copy of an incident says, and the new one leaves out."""
+    incident.start = min(incident.start, known.start)  # a time is late by the network delay
+    if incident.revision == known.revision:  # a memory has only the beginning of the detail
+        incident.detail = max(incident.detail, known.detail, key=len)
+    if incident.earlier:
+        return
+    if incident.count == known.count:
+        incident.earlier = known.earlier
+    elif incident.count == known.count + 1 and known.end is not None:
+        incident.earlier = (*known.earlier, (known.last, known.end))[-EARLIER_MAX:]
 
 
 # -- Messages --------------------------------------------------------------------------------------
@@ -255,6 +337,14 @@ class Request(NamedTuple):
 
     sent_at: int
     """The time on the sender's monotonic clock, which the row echoes."""
+    uptime_ns: int | None = None
+    """That of the sender, if it asks for memories."""
+
+
+class Recollection(NamedTuple):
+    """A message with memories."""
+
+    memories: list[Memory]
 
 
 class RowPart(NamedTuple):
@@ -303,7 +393,7 @@ def encode_incidents(
 
 def decode_message(
     message: bytes, now: Nanos
-) -> tuple[int, Request | RowPart | list[Incident] | None]:
+) -> tuple[int, Request | RowPart | Recollection | list[Incident] | None]:
     """Return the sender's incarnation and the content, which is None if its type is unknown.
 
     Raises:
@@ -313,7 +403,10 @@ def decode_message(
         message_type, incarnation = _HEADER.unpack_from(message)
         body = message[_HEADER.size :]
         if message_type == _Type.REQUEST:
-            return incarnation, Request(*_REQUEST.unpack_from(body))
+            (sent_at,) = _REQUEST.unpack_from(body)
+            return incarnation, Request(sent_at, memories.decode_uptime(body[_REQUEST.size :]))
+        if message_type == memories.MESSAGE_TYPE:
+            return incarnation, Recollection([*memories.decode_memories(body, now)])
         if message_type == _Type.ROW:
             return incarnation, _decode_row(body)
         if message_type == _Type.INCIDENTS:

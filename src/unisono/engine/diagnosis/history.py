@@ -65,7 +65,7 @@ class Incident:
     """The history's change counter as of the last change to this incident."""
     ring: RingChange | None = None
     earlier: tuple[tuple[int, int], ...] = ()
-    """The start and the end of the occurrences just before the latest one. Peers are not told."""
+    """The start and the end of the occurrences just before the latest one."""
 
 
 class History:

@@ -96,7 +96,7 @@ class Observer:
     __slots__ = (
         "_backlogs", "_changed", "_due", "_exchange", "_floods", "_history", "_leaving",
         "_link_watch", "_me", "_members", "_pauses", "_read", "_reading_at", "_series",
-        "_started_at", "_was_quorate", "_missed", "_push_at",
+        "_started_at", "_was_quorate", "_missed", "_push_at", "_start",
     )  # fmt: skip
 
     EVENTS: Final = frozenset(
@@ -126,7 +126,7 @@ class Observer:
         self._missed = MissedMessages(me, self._history)
         self._link_watch = LinkWatch(self._history)
         self._series = Series(now)
-        self._exchange = Exchange(incarnation, self._history, self._read_row)
+        self._exchange = Exchange(me, incarnation, self._history, self._read_row, now)
         self._members: frozenset[int] = frozenset()
         self._leaving: set[int] = set()
         """The members that have announced their departure."""
@@ -135,7 +135,7 @@ class Observer:
         self._was_quorate = False
         self._reading_at = self._push_at = now
         self._due: Nanos | None = None
-        self._history.record(Subject(Kind.STARTED, me), now, "started")
+        self._start = self._history.record(Subject(Kind.STARTED, me), now, "started")
 
     # -- driver interface --------------------------------------------------------------------------
 
@@ -211,8 +211,10 @@ class Observer:
         def wall(at: int) -> float:
             return (wall_ns - (now - at)) // MS / 1_000
 
-        incidents = [incident_status(incident, self._me, wall) for incident in self._history]
-        observations: list[IncidentStatus] = []
+        own = *self._exchange.former.incidents, *self._history
+        incidents = [incident_status(incident, self._me, wall) for incident in own]
+        witness, rings = self._exchange.find_earlier_rings()
+        observations = [incident_status(ring, witness, wall) for ring in rings]
         matrix = [row_status(self._me, *self._read_row(now))]
         for node, peer in self._exchange.peers.items():
             if peer.summary is not None:
@@ -265,6 +267,9 @@ class Observer:
         self._leaving.clear()
         for node in set(joined) - {self._me}:  # one that restarts is not readmitted explicitly
             self._history.end(Subject(Kind.EXCLUDED, node), now)
+        # If this process ends before anybody asks, the peers must still know that it was a new one.
+        peers = [node for node in self._exchange.peers if node in joined]
+        self._exchange.push(peers, [self._start], now)
         detail = f"ring {RingId(NodeId(entry.a), RingSeq(entry.b))}"
         incident = self._history.record(Subject(Kind.RING), now, detail)
         incident.ring = RingChange(tuple(sorted(self._members)), joined, left, stopped)
