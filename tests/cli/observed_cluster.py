@@ -32,6 +32,7 @@ class ObservedNode:
         self._host: Any = cluster.nodes[node]
         self._timer = 0
         self._armed_ns = 0
+        self._booted_at = 0
         self.clock_ahead_ns = 0
         self.messages_sent = 0
         handlers = self._host._handlers
@@ -49,6 +50,7 @@ class ObservedNode:
 
     def boot(self) -> None:
         host = self._host
+        self._booted_at = self._now
         self.observer = Observer(host.node, host.process.incarnation, self._read, self._now)
         self._arm()
 
@@ -59,9 +61,10 @@ class ObservedNode:
 
     def status(self) -> Any:
         host = self._host
+        uptime = {"uptime_seconds": (self._now - self._booted_at) / SECOND}
         status = host.services.status() | {
             "names": {str(node.node_id): node.name for node in host.loaded.nodes},
-            "daemon": {"ports": [5405], "transport": self._read().transport},
+            "daemon": {"ports": [5405], "transport": self._read().transport, **uptime},
             "diagnosis": self.observer.status(self._now, self._wall_ns),
         }
         self._flush()

@@ -5,11 +5,14 @@ from typing import Any
 
 import pytest
 
+from tests.cli.observed_cluster import SYSTEMD
+from tests.cli.ring_histories import check_ring_histories
 from tests.cli.test_store_overview import read, simulate
 from tests.cli.test_watch_failures import GONE, at
 from tests.cli.view_status import START, cells, healthy, history_of, incident, ring
 from tests.support.cases import in_one_test
 from unisono._base.ids import MS, SECOND, Nanos
+from unisono.cli.doctor.ring_rules import examine
 from unisono.cli.events import Event, format_event, format_time
 from unisono.cli.incidents import read_events, read_incidents
 from unisono.cli.status import describe
@@ -33,10 +36,11 @@ def store() -> Overview:
 
 
 def seen_from(node: int, *reports: Any, size: int = 3) -> Any:
-    """Return the status of a cluster with two links, whose daemons have run for an hour."""
-    status = healthy(size, links=2, uptime_seconds=3_600)
+    """Return the status of a cluster with two links, whose daemons started an hour ago."""
+    starts = {each["node"]: START - each["start"] for each in reports if each["kind"] == "started"}
+    status = healthy(size, links=2, uptime_seconds=starts.get(node, 3_600))
     for row in status["diagnosis"]["matrix"]:
-        row["uptime_seconds"] = 3_600
+        row["uptime_seconds"] = starts.get(row["node"], 3_600)
     own = [each | {"reporter": node} if "ring" in each else each for each in reports]
     status["diagnosis"]["incidents"] = own
     return status | {"node_id": node, "failure_detection_ms": 8_000}
@@ -90,7 +94,8 @@ def test_restarted_daemon_learns_of_its_own_exit_from_its_peers() -> None:
 
 
 def test_exit_that_is_noticed_after_the_ring_has_changed_is_the_same_incident() -> None:
-    events = read_events(seen_from(1, during("exited", 2, 3, -28, -28), *without_third(-30, -10)))
+    notices = during("exited", 2, 3, -28, -28), during("started", 3, 3, -11, -11)
+    events = read_events(seen_from(1, *notices, *without_third(-30, -10)))
     assert outline(events) == [("host3: its daemon has exited", -30, -10)]
 
 
@@ -111,8 +116,43 @@ def test_both_sides_of_a_partition_name_the_smaller_one() -> None:
 
 
 def test_partition_is_told_by_a_daemon_that_has_started_since() -> None:
-    reports = *alone(-90, -70)[2:], ring(-5, [1, 2, 3], joined=[1, 2])
-    assert outline(read_events(seen_from(3, *reports)))[1:] == [("host3 was cut off", -90, -70)]
+    own = during("started", 3, 3, -6, -6), ring(-5, [1, 2, 3], joined=[1, 2])
+    status = seen_from(3, *alone(-90, -70)[2:], *own)
+    history = read_incidents(status, None)  # the peers of 0.7.0 send no rings
+    assert (outline(history.events), history.horizons[0].time) == (
+        [("host3 started", -6, -6)],
+        START - 6,
+    )
+    status["diagnosis"]["observations"] = without_third(-90, -70)[:2]
+    history = read_incidents(status, None)
+    assert outline(history.events)[1:] == [("host3 was cut off", -90, -70)]
+    assert history.horizons[0].time == START - 90
+
+
+def test_refusal_by_a_firewall_is_no_exit() -> None:
+    reports = during("exited", 1, 3, -30, -30), *without_third(-30, -10)
+    (event,) = read_events(seen_from(1, *reports))
+    assert event.text == "host3 was cut off"
+    assert not any("exited" in each.text for each in event.consequences)
+
+
+def test_daemon_that_gives_up_has_not_left_cleanly() -> None:
+    notices = during("stopped", 3, 3, -30, -30, value=18), during("started", 3, 3, -11, -11)
+    status = seen_from(1, *notices, *without_third(-30, -10))
+    assert outline(read_events(status)) == [("host3 exited with status 18", -30, -10)]
+    assert [(x.cause, x.nodes) for x in examine(status, SYSTEMD).findings] == [("crashed", (3,))]
+
+
+def test_lost_link_does_not_hide_a_later_partition() -> None:
+    link = incident("link_down", 3, "link 1 is down", -900, link=1)
+    events = read_incidents(seen_from(1, link, *without_third(-30, -10)), None).events
+    assert [each.kind for each in events] == ["ring", "link_down"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [1, 11])
+def test_every_node_tells_each_fault_of_the_ring_as_one_incident(seed: int) -> None:
+    assert check_ring_histories(seed)["inherited"]
 
 
 def test_node_that_is_alone_does_not_know_which_side_has_failed() -> None:
@@ -161,7 +201,7 @@ def test_link_that_fails_soon_after_a_partition_counts_once(first: int, count: i
     """A peer reports both as one incident. Its link may have failed early, or have flapped."""
     link = during("link_down", 2, 3, first, -5, link=1, last=START - 15, count=count)
     event, _partition = read_events(seen_from(1, link, *without_third(-60, -45)[:2]))
-    assert (event.text, event.extent) == ("host3 to host2: link_down", "lasted 10 s")
+    assert (event.text, event.extent) == ("host3 to host2: link_down", "lasted 10 s to 14 s")
 
 
 def test_exclusion_is_listed_under_the_loss_that_has_led_to_it() -> None:
@@ -206,6 +246,17 @@ def test_period_has_its_bounds_and_its_end(length: float, margin: float, extent:
     times = {"end": START + length, "earliest": event.earliest}
     extent = extent.format(**{key: format_time(time, START) for key, time in times.items()})
     assert format_event(event, START) == [(format_time(START, START), f"down ({extent})")]
+
+
+@in_one_test(
+    "advice",
+    ["; there is no member either (set it)", ". Restart it", ": is it running? (instance: /run)"],
+)
+def test_gap_leaves_the_advice_to_the_summary(advice: str) -> None:
+    snapshot = history_of(f"Cannot connect to unisonod{advice}").snapshot
+    (gap,) = snapshot.events
+    assert gap.text == "no response from the daemon: Cannot connect to unisonod"
+    assert snapshot.summary.problems[0].endswith(advice)
 
 
 def test_memory_of_one_member_is_not_passed_off_as_the_history(store: Overview) -> None:

@@ -6,14 +6,14 @@ or cut off reports the same of all the others, so its own rings are read from th
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence, Set
 from dataclasses import dataclass, field
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from unisono._os.command import printable
 from unisono.cli.events import LINK_KINDS, MERGE_SECONDS, Event, describe_ring_size
-from unisono.cli.health import Names, is_stale, join_names
+from unisono.cli.health import Names, join_names
 from unisono.engine.incidents import Kind
 
 if TYPE_CHECKING:
@@ -28,6 +28,8 @@ RECOVERY_SECONDS: Final = 30.0
 SAME_INSTANT_SECONDS: Final = 0.2
 """How far two nodes' reports of one moment may differ."""
 _NOTICES: Final = Kind.STOPPED, Kind.EXITED
+DEGRADED_LINK_KINDS: Final = Kind.LATENCY, Kind.LOSS, Kind.MTU, Kind.ONE_WAY
+"""Each can cause the later ones to be measured, and the ring to exclude a node."""
 _MUTUAL_KINDS: Final = frozenset((*LINK_KINDS, Kind.EXCLUDED))
 
 
@@ -99,18 +101,23 @@ class RingHistory:
         self._rings = [each for each in self._occurrences if "ring" in each.report]
         self._explained: set[tuple[int, float]] = set()
         """The `id` of the report and the start of each occurrence that an event includes."""
+        self._resumed: dict[tuple[int, float], float] = {}
+        """For the links that have stayed down when a node returned, the time of the return."""
         self._departures: list[Departure] = []
+        self._horizon = find_ring_start(status, reports)
 
     def read(self) -> tuple[list[Event], list[IncidentStatus]]:
         """Return an event for each departure and start, and what is left of the other reports."""
+        self._discard_false_exits()
         self._add_announced()
         for split in self._group_splits():
             self._add_split(split)
+        self._add_unnoticed_freezes()
         self._departures = _merge_simultaneous(self._departures)
         for departure in self._departures:
             self._claim_symptoms(departure)
-        self._add_unwitnessed()
         self._claim_lost_quorum()
+        self._discard_fragments()
         events = [*map(self._describe, self._departures), *self._list_starts()]
         return events, [*filter(None, map(self._find_remainder, self._reports))]
 
@@ -126,18 +133,69 @@ class RingHistory:
 
     # -- who has left ------------------------------------------------------------------------------
 
+    def _discard_false_exits(self) -> None:
+        """Forget the closed ports of running daemons. A firewall also refuses packets."""
+        false = {id(x): x for x in self._by_kind.get(Kind.EXITED, ()) if not self._is_exit(x)}
+        for each in false.values():
+            self._claim([], each)
+        self._occurrences = [each for each in self._occurrences if id(each) not in false]
+        self._by_kind[Kind.EXITED] = [x for x in self._occurrences if x.kind == Kind.EXITED]
+
+    def _is_exit(self, notice: Occurrence) -> bool:
+        node = notice.node or 0
+        at = notice.start
+        if self._has_survived(node, at):
+            return False
+        until = at + self._detection_seconds
+        before = [each for each in self._rings if each.start <= at][-1:]
+        after = [each for each in self._rings if at - LEAD_SECONDS < each.start <= until]
+        changes = [each.report["ring"] for each in (*before, *after)]
+        has_stayed = all(node in x["members"] and node not in x["left"] for x in changes)
+        if before and has_stayed and until < self._now and node != before[0].reporter:
+            return False
+        # To a node that is cut off by a firewall, all the others seem to have exited.
+        returned_at = self._find_return({node}, at)
+        if returned_at < inf and self._find_around(Kind.NO_QUORUM, notice.reporter, at):
+            starts = self._select(Kind.STARTED, [node])
+            return any(at - SAME_INSTANT_SECONDS < each.start <= returned_at for each in starts)
+        return True
+
     def _add_announced(self) -> None:
         for each in self._occurrences:
-            if (
-                each.kind in _NOTICES
-                and each.node
-                and not self._find_departure(each.node, each.start)
-            ):
-                nodes = frozenset([each.node])
-                # A peer may notice the exit before the announcement has reached this node.
-                stops = self._select(Kind.STOPPED, nodes)
-                is_clean = any(abs(x.start - each.start) <= SAME_INSTANT_SECONDS for x in stops)
-                self._add(nodes, Kind.STOPPED if is_clean else each.kind, each.start)
+            if each.kind not in _NOTICES or not each.node:
+                continue
+            if self._find_departure(each.node, each.start):
+                continue
+            nodes = frozenset([each.node])
+            # A peer may notice the exit before the announcement has reached this node.
+            stops = self._select(Kind.STOPPED, nodes)
+            if any(abs(x.start - each.start) <= SAME_INSTANT_SECONDS for x in stops):
+                self._add(nodes, Kind.STOPPED, each.start)
+            elif self._was_running(each.node, each.start):
+                self._add(nodes, Kind.EXITED, each.start)
+
+    def _was_running(self, node: int, at: float) -> bool:
+        """Return False for a node that has yet to start, whose port is closed too."""
+        rings = [each for each in self._rings if each.start < at - SAME_INSTANT_SECONDS]
+        if rings and node in rings[-1].report["ring"]["members"]:
+            return True
+        starts = [each.start for each in self._select(Kind.STARTED, [node])]
+        until = min([at + LAG_SECONDS, *(each for each in starts if each > at)])
+        losses = *self._select(Kind.LINK_DOWN, [node]), *self._select(Kind.EXCLUDED, [node])
+        return any(at - LAG_SECONDS < each.start < until for each in losses)
+
+    def _has_survived(self, node: int, at: float) -> bool:
+        """Return True if a node's process is known to have run on after the time `at`."""
+        rows = (x for x in self._status["diagnosis"]["matrix"] if x["node"] == node)
+        for row in rows:
+            heard_at = self._now - row["age_ms"] / 1_000
+            if heard_at - row.get("uptime_seconds", 0) < at < heard_at - SAME_INSTANT_SECONDS:
+                return True
+        # A process that has since ended has at least said that it lost quorum. A new one had none.
+        until = min(at + self._detection_seconds + LAG_SECONDS, self._find_return({node}, at))
+        losses = self._select(Kind.NO_QUORUM, [node])
+        signs = (x.start if x.end == inf else x.end for x in losses if x.start < until)
+        return any(each > at + SAME_INSTANT_SECONDS for each in signs)
 
     def _group_splits(self) -> Iterator[list[Occurrence]]:
         """Yield the runs of rings that lose nodes. A node may lose its peers one by one."""
@@ -162,13 +220,13 @@ class RingHistory:
         silent: dict[int, float] = {}
         for ring in rings:
             for node in ring.report["ring"]["left"]:
-                if known := self._find_departure(node, ring.start, LEAD_SECONDS):
+                if known := self._find_departure(node, ring.start, LAG_SECONDS):
                     known.start = min(known.start, ring.start)  # the closed port may show later
                 elif node in ring.report["ring"]["stopped"]:
                     self._add(frozenset([node]), Kind.STOPPED, ring.start)
                 elif cause := self._find_own_fault(node, ring.start):
                     self._add(frozenset([node]), cause, ring.start)
-                else:
+                elif not self._is_part_of_joining(ring):
                     silent[node] = ring.start
         if not silent:
             return
@@ -187,19 +245,31 @@ class RingHistory:
             for node, left_at in silent.items():
                 self._add(frozenset([node]), Kind.RING, left_at)
 
-    def _add_unwitnessed(self) -> None:
-        """Add the departures from before this daemon's rings, blaming whom most nodes blame."""
-        first_ring = self._rings[0].start if self._rings else -inf
-        exclusions = [x for x in self._by_kind.get(Kind.EXCLUDED, ()) if x.start < first_ring]
+    def _add_unnoticed_freezes(self) -> None:
+        """Add the freezes after which a node was taken back before this side had missed it."""
+        for pause in self._by_kind.get(Kind.PAUSED, ()):
+            node = pause.reporter
+            exclusions = self._select(Kind.EXCLUDED, [node])
+            was_excluded = any(pause.start <= each.start <= pause.end for each in exclusions)
+            is_too_long = pause.end - pause.start >= self._detection_seconds
+            is_known = self._find_departure(node, pause.end, LAG_SECONDS) is not None
+            if is_known or not (was_excluded or is_too_long):
+                continue
+            own = (x.start for x in self._rings if node in x.report["ring"]["members"])
+            thaws = [at for at in own if -SAME_INSTANT_SECONDS <= at - pause.end <= LAG_SECONDS]
+            if thaws:
+                nodes = frozenset([node])
+                self._departures.append(Departure(nodes, Kind.PAUSED, pause.start, thaws[0]))
 
-        def count_accusers(one: Occurrence) -> int:
-            near = (x for x in exclusions if abs(x.start - one.start) <= MERGE_SECONDS)
-            return len({x.reporter for x in near if x.node == one.node})
-
-        for each in sorted(exclusions, key=count_accusers, reverse=True):
-            if each.node and not self._is_explained(each):
-                cause = self._find_own_fault(each.node, each.start) or Kind.RING
-                self._claim_symptoms(self._add(frozenset([each.node]), cause, each.start))
+    def _is_part_of_joining(self, ring: Occurrence) -> bool:
+        """Return True if starting nodes gave up their own ring to enter the main one one by one."""
+        change = ring.report["ring"]
+        previous = {*change["members"], *change["left"]}.difference(change["joined"])
+        starts = self._select(Kind.STARTED, [ring.reporter])
+        is_starting = any(0 <= ring.start - each.start < RECOVERY_SECONDS for each in starts)
+        had_quorum = self._find_around(Kind.NO_QUORUM, ring.reporter, ring.start) is not None
+        is_minority = 2 * len(previous) < len(self._status.get("nodes", ()))
+        return is_starting and is_minority and not had_quorum
 
     def _add(
         self, nodes: frozenset[int], cause: str, at: float, lost: frozenset[int] = frozenset()
@@ -220,49 +290,63 @@ class RingHistory:
         if self._find_around(Kind.PAUSED, node, at):
             return Kind.PAUSED
         end = self._find_return(frozenset([node]), at) + SAME_INSTANT_SECONDS
-        starts = self._select(Kind.STARTED, [node])
-        has_restarted = any(at - self._detection_seconds < x.start <= end for x in starts)
+        signs = *self._select(Kind.STARTED, [node]), *self._select(Kind.EXITED, [node])
+        joins = (x.start for x in self._rings if x.start < at and _has_joined(node, x))
+        since = max([at - self._detection_seconds, *(x + SAME_INSTANT_SECONDS for x in joins)])
+        has_restarted = any(since < each.start <= end for each in signs)
         return Kind.STARTED if has_restarted and end < inf else ""
 
     def _find_around(self, kind: str, node: int, at: float) -> Occurrence | None:
         """Return the occurrence that holds at about the time at which a ring has formed."""
         lag_seconds = self._detection_seconds if kind == Kind.PAUSED else 0
-        for each in self._select(kind, [node]):
+        for each in sorted(self._select(kind, [node]), key=lambda x: (x.start > at, -x.start)):
             if each.start - LEAD_SECONDS <= at <= each.end + lag_seconds:
                 # A pause that the ring would have sat out explains nothing.
                 if kind != Kind.PAUSED or each.end - each.start >= at - each.end:
                     return each
         return None
 
-    def _find_return(self, nodes: frozenset[int], at: float) -> float:
+    def _find_return(self, nodes: Set[int], at: float) -> float:
         """Return when `nodes` were next in a ring with others, or infinity."""
-
-        def reunites(ring: Occurrence) -> bool:
+        was_missing = False
+        for ring in self._rings:
             change = ring.report["ring"]
+            is_present = nodes <= {*change["members"]}
             if ring.reporter in nodes:
-                return not nodes.issuperset(change["joined"])
-            return nodes.issubset(change["members"]) and not nodes.isdisjoint(change["joined"])
-
-        joined_at = next((x.start for x in self._rings if x.start >= at and reunites(x)), inf)
-        signs = [each.start for each in self._select(Kind.STARTED, nodes)]
-        signs += [each.end for each in self._select(Kind.LINK_DOWN, nodes)]
-        sign = min((each for each in signs if each > at), default=inf)
-        if sign == inf:  # only as a last resort, since an exclusion also ends while a node is down
-            ends = (each.end for each in self._select(Kind.EXCLUDED, nodes))
-            sign = min((each for each in ends if each > at), default=inf)
-        # A daemon that has started since has no ring for either moment.
-        is_witness = any(at - LEAD_SECONDS <= each.start < sign for each in self._rings)
-        return joined_at if is_witness or joined_at < sign + LAG_SECONDS else sign
+                has_joined = not nodes >= {*change["joined"]}
+            else:
+                has_joined = is_present and not nodes.isdisjoint(change["joined"])
+            # A viewer has rings from several nodes, and one that was frozen has missed nobody.
+            is_back = was_missing and is_present and not nodes >= {*change["members"]}
+            if ring.start >= at and (has_joined or is_back):
+                return ring.start
+            was_missing = not is_present
+        return inf
 
     # -- what that explains ------------------------------------------------------------------------
 
     def _claim_symptoms(self, departure: Departure) -> None:
         is_silent = departure.cause not in _NOTICES
         since = departure.start - LEAD_SECONDS - (self._detection_seconds if is_silent else 0)
-        for each in self._occurrences:
-            is_timely = since <= each.start <= departure.end + LAG_SECONDS
-            if is_timely and _follows_from(each, departure) and not self._outlasts(each, departure):
-                self._claim(departure.symptoms, each)
+        until = departure.end + LAG_SECONDS
+        for other in self._departures:  # a node that comes and goes has symptoms of each time
+            if other.nodes & departure.nodes and other.end <= departure.start:
+                since = max(since, other.end)
+        timely = [each for each in self._occurrences if since <= each.start <= until]
+        found = []
+        for each in (each for each in timely if _follows_from(each, departure)):
+            if not self._outlasts(each, departure):
+                found.append(each)
+            elif each.kind == Kind.LINK_DOWN and departure.cause in _NOTICES:
+                self._resumed[id(each.report), each.start] = max(each.start, departure.end)
+        if departure.cause == Kind.RING:  # links that have worked in part are its cause
+            causes = {*DEGRADED_LINK_KINDS}
+            if _is_partial(departure, found):
+                causes.add(Kind.LINK_DOWN)
+            healing = max(departure.start + LEAD_SECONDS, departure.end - LEAD_SECONDS)
+            found = [x for x in found if x.kind not in causes or not x.start < min(x.end, healing)]
+        for each in found:
+            self._claim(departure.symptoms, each)
 
     def _claim(self, symptoms: list[Occurrence], occurrence: Occurrence) -> None:
         symptoms.append(occurrence)
@@ -282,15 +366,26 @@ class RingHistory:
                 if not self._outlasts(each, cause):
                     self._claim(cause.symptoms, each)
 
+    def _discard_fragments(self) -> None:
+        """Leave out what means nothing by itself, or belongs to rings that nobody remembers."""
+        for each in self._occurrences:
+            is_symptom = each.kind in (Kind.LINK_DOWN, Kind.EXCLUDED, Kind.NO_QUORUM)
+            is_forgotten = is_symptom and each.start < self._horizon and each.end < inf
+            if is_forgotten or each.kind == Kind.EXITED:
+                self._claim([], each)
+
     def _find_remainder(self, report: IncidentStatus) -> IncidentStatus | None:
         """Return a report without the occurrences that events include, if any are left."""
         occurrences = split_report(report)
         left = [each for each in occurrences if not self._is_explained(each)]
-        if len(left) in (0, len(occurrences)):
-            return report if left else None
-        *earlier, latest = left
+        if not left:
+            return None
         # The occurrences whose times are unknown came right after the first, and go with it.
         untimed = report["count"] - len(occurrences) if left[0] is occurrences[0] else 0
+        left = [x._replace(start=self._resumed.get((id(report), x.start), x.start)) for x in left]
+        if left == occurrences:
+            return report
+        *earlier, latest = left
         return {
             **report,
             "start": left[0].start,
@@ -320,11 +415,17 @@ class RingHistory:
                 consequences.append(Event(each.kind, True, each.node, text, at, at, at))
         if losses := [each for each in symptoms if each.kind == Kind.NO_QUORUM]:
             consequences.append(self._describe_lost_quorum(losses))
+        kind = departure.cause
+        text = self._describe_cause(departure)
+        failures = [x.report for x in symptoms if x.kind == Kind.STOPPED and x.report["value"]]
+        if failures and kind == Kind.STOPPED:
+            kind = Kind.EXITED
+            text = f"{self._names.join(departure.nodes)} exited with status {failures[0]['value']}"
         return Event(
-            kind=departure.cause,
-            is_warning=departure.cause != Kind.STOPPED or bool(losses),
+            kind=kind,
+            is_warning=kind != Kind.STOPPED or bool(losses),
             node=min(departure.nodes),
-            text=self._describe_cause(departure),
+            text=text,
             start=start,
             time=start,
             end=end,
@@ -332,6 +433,9 @@ class RingHistory:
             margin=margin,
             subjects=tuple(map(self._names.short, sorted(departure.nodes))),
             consequences=tuple(consequences),
+            nodes=departure.nodes,
+            verdict=_find_verdict(departure.nodes, symptoms) if kind == Kind.RING else "",
+            has_survived=self._have_all_survived(departure),
         )
 
     def _describe_cause(self, departure: Departure) -> str:
@@ -346,21 +450,16 @@ class RingHistory:
             return f"{names} {was} frozen, and dropped out"
         if departure.cause == Kind.STARTED:
             return f"{names} dropped out, and {was} restarted"
-        if all(self._has_run_since(x, departure.start) for x in departure.lost or departure.nodes):
+        if self._have_all_survived(departure):
             return f"{names} {was} cut off"
         if departure.lost:
             others = self._names.join(departure.lost)
             return f"{names} {was} cut off from {others}, unless the other side was down"
         return f"{names} dropped out"
 
-    def _has_run_since(self, node: int, at: float) -> bool:
-        """Return True if a node has just answered, from the process that it had at that time."""
-        rows = (x for x in self._status["diagnosis"]["matrix"] if x["node"] == node)
-        return any(
-            self._now - row.get("uptime_seconds", 0) < at < self._now - row["age_ms"] / 1_000
-            for row in rows
-            if not is_stale(row, self._status)
-        )
+    def _have_all_survived(self, departure: Departure) -> bool:
+        unseen = departure.lost or departure.nodes
+        return all(self._has_survived(node, departure.start) for node in unseen)
 
     def _describe_ring(
         self, nodes: Collection[int], symptoms: Sequence[Occurrence], at: float
@@ -412,9 +511,19 @@ class RingHistory:
             yield Event(Kind.STARTED, False, None, text, at, at, at, consequences=consequences)
 
 
+def find_ring_start(status: Status, reports: Iterable[IncidentStatus]) -> float:
+    """Return when the daemon has started, or the first ring before that which a peer remembers."""
+    started_at = status["diagnosis"]["time"] - status.get("daemon", {}).get("uptime_seconds", inf)
+    return min([started_at, *(each["start"] for each in reports if "ring" in each)])
+
+
 def find_detection_seconds(status: Status) -> float:
     """Return how long after a node has fallen silent the ring may take to go on without it."""
     return max(status.get("failure_detection_ms", 0) / 1_000, LEAD_SECONDS)
+
+
+def _has_joined(node: int, ring: Occurrence) -> bool:
+    return node in ring.report["ring"]["joined"]
 
 
 def _follows_from(occurrence: Occurrence, departure: Departure) -> bool:
@@ -436,6 +545,23 @@ def _follows_from(occurrence: Occurrence, departure: Departure) -> bool:
             is_during or occurrence.kind == departure.cause == Kind.PAUSED
         )
     return occurrence.kind == Kind.TOKEN_LOST
+
+
+def _find_verdict(nodes: Set[int], symptoms: Sequence[Occurrence]) -> str:
+    """Return the reason for an exclusion, or else `silent` if the links have gone down."""
+    exclusions = [x for x in symptoms if x.kind == Kind.EXCLUDED and x.node in nodes]
+    if exclusions:
+        return exclusions[0].report["detail"].rpartition(" ")[2]
+    return "silent" if any(each.kind == Kind.LINK_DOWN for each in symptoms) else ""
+
+
+def _is_partial(departure: Departure, symptoms: Sequence[Occurrence]) -> bool:
+    """Return True if the nodes that left had lost their links to only some of the others."""
+    if _find_verdict(departure.nodes, symptoms) == "partition":
+        return True
+    ends = {end for x in symptoms if x.kind == Kind.LINK_DOWN for end in (x.node, x.reporter)}
+    witnesses = [each.reporter for each in symptoms if "ring" in each.report]
+    return not (departure.lost or {*witnesses[:1]}) <= ends
 
 
 def _merge_simultaneous(departures: Sequence[Departure]) -> list[Departure]:

@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
 MERGE_SECONDS: Final = 10.0
 """Reports that begin within this time of each other can describe the same fault."""
+RECURRENCE_SECONDS: Final = 60.0
+"""A fault that comes back within this time of its end is the same one, as in the daemon."""
 DURATIONS_LISTED_MAX: Final = 3
 MARGIN_SECONDS_MIN: Final = 2.0
 """A start that is known more exactly than this is shown without its bounds."""
@@ -31,6 +33,17 @@ STORE_GAP: Final = "store_gap"
 LINK_KINDS: Final = frozenset(
     (Kind.NO_CONTACT, Kind.LINK_DOWN, Kind.ONE_WAY, Kind.LATENCY, Kind.LOSS, Kind.MTU)
 )
+_DETECTION_SECONDS: Final[dict[str, float]] = {
+    Kind.VERSION_MISMATCH: 4,
+    Kind.KEY_MISMATCH: 4,
+    Kind.CONFIG_MISMATCH: 4,
+    Kind.INTERFACE_MISSING: 10,
+    Kind.LATENCY: 10,
+    Kind.LOSS: 20,
+    Kind.MTU: 5,
+    Kind.ONE_WAY: 6,
+}
+"""How long after a fault has begun a daemon may date it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +68,15 @@ class Event:
     subjects: tuple[str, ...] = ()
     """The names of the nodes or members that were away, if that is the event."""
     consequences: tuple[Event, ...] = ()
+    nodes: frozenset[int] = frozenset()
+    """The nodes at fault. A single bad link does not show which of its two ends that is."""
+    peers: frozenset[int] = frozenset()
+    """The other ends of the links, if it is about links."""
+    link: int | None = None
+    verdict: str = ""
+    """Why the ring went on without the nodes, as a cause of the health monitor."""
+    has_survived: bool = False
+    """Whether their processes are known to have run throughout."""
 
     @property
     def is_gap(self) -> bool:
@@ -127,21 +149,63 @@ def merge_reports(
     reports: Iterable[IncidentStatus], confirmed: Sequence[IncidentStatus], status: Status
 ) -> list[Event]:
     """Return an event for the reports of each fault. Those in `confirmed` are still going on."""
-    names = Names(status)
     local = status.get("node_id", 0)
-    keys = {_identify(each) for each in confirmed}
-    reports = [*reports]
-    ongoing = {id(each) for each in reports if each["end"] is None and _identify(each) in keys}
-    return [
-        _merge(node, group, names, local, is_ongoing=any(id(x) in ongoing for x in group))
+    reports = _split_link_reports([*reports])
+    lasting = {_identify(each): each["last"] for each in confirmed}
+    ongoing = {
+        id(each)
+        for each in reports
+        if each["end"] is None and each["last"] >= lasting.get(_identify(each), inf)
+    }
+    size = len(status.get("nodes", ()))
+    return _fold_recurrences(
+        _merge(node, group, status, is_ongoing=any(id(x) in ongoing for x in group))
         for concurrent in _group_concurrent(reports)
         for part in _separate_recovered(concurrent, ongoing)
-        for node, group in _group_by_node(part, local)
-    ]
+        for node, group in _group_by_node(part, local, size)
+    )
+
+
+def _split_link_reports(reports: list[IncidentStatus]) -> list[IncidentStatus]:
+    """Return a report for each occurrence, since a link may fail first at one end, then the other.
+
+    That takes the times of all occurrences, from all reporters.
+    """
+    incomplete = {
+        (x["kind"], x["link"]) for x in reports if x["count"] > len(x.get("earlier", ())) + 1
+    }
+    parts: list[IncidentStatus] = []
+    for report in reports:
+        if report["kind"] not in LINK_KINDS or (report["kind"], report["link"]) in incomplete:
+            parts.append(report)
+            continue
+        single: IncidentStatus = {**report, "count": 1, "earlier": [], "start": report["last"]}
+        for start, end in report.get("earlier", ()):
+            parts.append({**single, "start": start, "last": start, "end": end})
+        parts.append(single)
+    return parts
+
+
+def _fold_recurrences(events: Iterable[Event]) -> list[Event]:
+    """Return one event for the repeated faults of the same links."""
+    folded: list[Event] = []
+    latest: dict[object, int] = {}
+    for event in sorted(events, key=lambda each: each.time):
+        key = event.kind, event.link, event.nodes
+        before = folded[latest[key]] if key in latest else None
+        if before and before.end and event.start - before.end <= RECURRENCE_SECONDS:
+            earlier = *before.earlier, (before.time, before.end), *event.earlier
+            count = before.count + event.count
+            folded[latest[key]] = replace(event, start=before.start, count=count, earlier=earlier)
+            continue
+        if event.kind in LINK_KINDS:
+            latest[key] = len(folded)
+        folded.append(event)
+    return folded
 
 
 def _identify(report: IncidentStatus) -> object:
-    return report["kind"], report["reporter"], report["node"], report["link"], report["last"]
+    return report["kind"], report["reporter"], report["node"], report["link"]
 
 
 def without_short_pauses(events: Iterable[Event]) -> list[Event]:
@@ -179,13 +243,18 @@ def _group_concurrent(incidents: Iterable[IncidentStatus]) -> list[list[Incident
     """Group the incidents of the same kind and link that different observers saw together."""
     groups: list[list[IncidentStatus]] = []
     latest: dict[tuple[str, int | None], list[IncidentStatus]] = {}
+    seen: dict[tuple[str, int | None], set[tuple[int, int | None]]] = {}
     for incident in sorted(incidents, key=lambda incident: incident["start"]):
         key = incident["kind"], incident["link"]
-        group = latest.get(key)
-        if not group or "ring" in incident or incident["start"] - group[0]["start"] > MERGE_SECONDS:
+        ends = incident["reporter"], incident["node"]
+        group = latest.get(key, [])
+        is_timely = bool(group) and incident["start"] - group[0]["start"] <= MERGE_SECONDS
+        if not is_timely or "ring" in incident or ends in seen[key]:
             group = latest[key] = []
+            seen[key] = set()
             groups.append(group)
         group.append(incident)
+        seen[key].add(ends)
     return groups
 
 
@@ -208,9 +277,12 @@ def _separate_recovered(
 
 
 def _group_by_node(
-    incidents: list[IncidentStatus], local: int
+    incidents: list[IncidentStatus], local: int, size: int
 ) -> Iterator[tuple[int | None, list[IncidentStatus]]]:
-    """Attribute each incident to a node: for a link, to the end that has more such incidents."""
+    """Attribute each incident to a node: for a link, to the end that has more such incidents.
+
+    If that blames most of the `size` nodes, it is the network that they share.
+    """
     ends = Counter(end for item in incidents for end in (item["node"], item["reporter"]))
     groups: defaultdict[int | None, list[IncidentStatus]] = defaultdict(list)
     for incident in incidents:
@@ -218,17 +290,20 @@ def _group_by_node(
         if node and incident["kind"] in LINK_KINDS:
             node = max(node, incident["reporter"], key=lambda end: (ends[end], end != local, end))
         groups[node].append(incident)
-    yield from groups.items()
+    if incidents and incidents[0]["kind"] in LINK_KINDS and 2 * len(groups) > size > 2:
+        yield None, incidents
+    else:
+        yield from groups.items()
 
 
 def _merge(
     node: int | None,
     reports: list[IncidentStatus],
-    names: Names,
-    local: int,
+    status: Status,
     *,
     is_ongoing: bool,
 ) -> Event:
+    local = status.get("node_id", 0)
     # One outlier, such as the link to a node that has a fault of its own, must not speak for all.
     median = sorted(item["value"] for item in reports)[len(reports) // 2]
     lead = max(reports, key=lambda item: (item["value"] == median, item["reporter"] == local))
@@ -243,17 +318,29 @@ def _merge(
             x is lead,
         ),
     )
+    margin = _DETECTION_SECONDS.get(lead["kind"], 0)
+    if lead["kind"] == Kind.LINK_DOWN:  # a link times out well before the ring does
+        margin = status.get("failure_detection_ms", 0) / 2_000
+    nodes = {node} if node else set()
+    peers: set[int] = set()
+    if lead["kind"] in LINK_KINDS:
+        peers = {end for item in reports for end in (item["node"], item["reporter"]) if end}
+        nodes = nodes if nodes and len(peers) > 2 else peers
     return Event(
         kind=lead["kind"],
         is_warning=lead["severity"] == "warning",
         node=node,
-        text=_describe(node, lead, reports, names),
+        text=_describe(node, lead, reports, Names(status)),
         start=reports[0]["start"],
         time=timed["last"],
         end=None if is_ongoing else timed["end"],
         is_ongoing=is_ongoing,
         count=timed["count"],
         earlier=tuple((start, end) for start, end in timed.get("earlier", ())),
+        margin=0 if timed["end"] == timed["last"] else margin,
+        nodes=frozenset(nodes),
+        peers=frozenset(peers - nodes),
+        link=lead["link"],
     )
 
 
@@ -264,7 +351,7 @@ def _describe(
     if "ring" in lead:
         return f"{_describe_change(lead['ring'], names)}: {describe_ring_size(lead)}"
     if node is None:
-        return detail
+        return f"across the whole cluster: {detail}" if lead["kind"] in LINK_KINDS else detail
     others = {end for item in reports for end in (item["node"], item["reporter"]) if end} - {node}
     if others and lead["kind"] in LINK_KINDS:
         return f"{names.short(node)} to {names.join(others)}: {detail}"

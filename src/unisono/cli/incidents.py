@@ -1,26 +1,22 @@
 """The cluster's history as `status`, doctor and the live views show it: one incident for a cause.
 
 `departures` finds the causes in the ring's reports, and `events` merges the reports that are left.
-This module adds the store's events and the viewer's gaps, each under the event that explains it.
+This module adds the store's events, and `causes` puts each under the event that explains it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 from unisono._os.command import printable
-from unisono.cli.departures import (
-    LAG_SECONDS,
-    LEAD_SECONDS,
-    RECOVERY_SECONDS,
-    RingHistory,
-    find_detection_seconds,
-)
+from unisono.cli.causes import group_by_cause
+from unisono.cli.departures import RingHistory, find_ring_start
 from unisono.cli.events import Event, format_event, format_time, merge_reports, without_short_pauses
 from unisono.cli.health import Names, describe_isolation, is_stale
-from unisono.cli.store_events import ABSENCE, NEW_PRIMARY, OUTAGE, read_store_events
+from unisono.cli.store_events import read_store_events
 from unisono.engine.incidents import Kind
 
 if TYPE_CHECKING:
@@ -30,8 +26,6 @@ if TYPE_CHECKING:
 
 SHOWN_MAX: Final = 10
 """The number of incidents that `status` and doctor print."""
-_GRAY_KINDS: Final = Kind.LOSS, Kind.LATENCY, Kind.ONE_WAY, Kind.MTU, Kind.STUTTERING
-"""The faults for which the ring excludes a node that is still running."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +105,9 @@ def read_incidents(daemon: Status | None, reading: Reading | None) -> Incidents:
 
 def find_ring_horizon(status: Status) -> Horizon:
     """Return where the history in a status with a diagnosis begins."""
-    time = status["diagnosis"]["time"] - status.get("daemon", {}).get("uptime_seconds", 0)
+    time = find_ring_start(status, status["diagnosis"]["observations"])
+    if time == -inf:  # the status has no uptime
+        time = status["diagnosis"]["time"]
     return Horizon("ring", time, f"as far as {Names(status).short(status.get('node_id', 0))} knows")
 
 
@@ -173,72 +169,3 @@ def on_own_clock(status: Status, skew: float) -> Status:
     series = diagnosis["series"]
     diagnosis["series"] = {**series, "time": [at + skew for at in series["time"]]}
     return {**status, "diagnosis": diagnosis}
-
-
-# -- causes and consequences -----------------------------------------------------------------------
-
-
-def group_by_cause(events: Iterable[Event], status: Status) -> list[Event]:
-    """Put each event under the one that explains it, and return those, newest first."""
-    window = find_detection_seconds(status) + LEAD_SECONDS
-    causes: list[Event] = []
-    for event in sorted(events, key=lambda each: (_rank(each, window), each.time)):
-        candidates = enumerate(causes if _rank(event, window) else ())
-        found = [i for i, cause in candidates if _explains(cause, event, window)]
-        if not found:
-            causes.append(event)
-            continue
-        index = min(found, key=lambda i: abs(causes[i].time - event.time))
-        cause = causes[index]
-        added = replace(event, consequences=()), *event.consequences
-        consequences = sorted([*cause.consequences, *added], key=lambda each: each.time)
-        causes[index] = replace(
-            cause,
-            is_warning=cause.is_warning or event.kind == OUTAGE,
-            consequences=tuple(consequences),
-        )
-    return sorted(causes, key=lambda event: event.time)[::-1]
-
-
-def _rank(event: Event, window: float) -> int:
-    """Order events so that each comes after all that could explain it."""
-    if event.is_gap:
-        return 6
-    if event.kind == NEW_PRIMARY or (event.kind == Kind.STARTED and not event.subjects):
-        return 5
-    if event.kind == OUTAGE:
-        return 4 if _is_view_change(event, window) else 2
-    if event.kind == ABSENCE:
-        return 3
-    return 1 if event.subjects else 0
-
-
-def _is_view_change(outage: Event, window: float) -> bool:
-    """Return True if an outage was no longer than it may take to lose or regain a voter."""
-    return outage.latest_end - outage.earliest <= window
-
-
-def _explains(cause: Event, effect: Event, window: float) -> bool:
-    """Return True if `effect` follows from `cause`, whose effects take up to `window` seconds."""
-    if not cause.earliest - LEAD_SECONDS <= effect.time <= cause.latest_end + LAG_SECONDS:
-        return False
-    is_departure = bool(cause.subjects) and cause.kind != ABSENCE
-    begins_with_it = bool(cause.subjects) and effect.earliest <= cause.time + window
-    outages = [each for each in (cause, *cause.consequences) if each.kind == OUTAGE]
-    is_in_outage = any(effect.time <= each.latest_end + LAG_SECONDS for each in outages)
-    ends_with_it = effect.latest_end <= cause.latest_end + RECOVERY_SECONDS
-    if effect.is_gap:
-        return (is_in_outage or begins_with_it) and ends_with_it
-    if effect.kind == OUTAGE and _is_view_change(effect, window):
-        is_return = bool(cause.subjects) and effect.latest_end >= cause.latest_end - LEAD_SECONDS
-        return is_in_outage or begins_with_it or is_return
-    if effect.kind == OUTAGE:
-        return is_departure and begins_with_it
-    if effect.kind == ABSENCE:
-        is_same_node = is_departure and effect.subjects[0] in cause.subjects
-        return (is_same_node or is_in_outage) and ends_with_it
-    if effect.kind == NEW_PRIMARY:
-        return is_in_outage or begins_with_it
-    if not effect.subjects:
-        return effect.kind == Kind.STARTED and is_in_outage
-    return effect.kind == Kind.RING and cause.kind in _GRAY_KINDS and cause.node == effect.node

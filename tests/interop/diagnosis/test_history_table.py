@@ -17,6 +17,7 @@ import pytest
 from tests.interop.diagnosis.sites import Site
 from tests.interop.engine.two_links import add_second_link
 from tests.interop.requirements import skip_without
+from tests.rigs.namespaces.conf import CONF_PATH
 from tests.rigs.namespaces.ring import UNISONO
 from tests.rigs.namespaces.secure import secure
 from tests.rigs.processes.programs import poll
@@ -43,6 +44,8 @@ class Row(NamedTuple):
     store: tuple[str, ...] = ()
     summary: str = ""
     """What the top of both pages must say while the fault lasts."""
+    cause: str = ""
+    """That of doctor's finding about the ring afterwards, if it has one."""
 
 
 def kill_members(*nodes: int) -> Callable[[Site], None]:
@@ -85,6 +88,7 @@ KILLED = Row(
     start_daemon,
     "host3: its daemon has exited",
     (ABSENCE,),
+    cause="crashed",
 )
 CUT_OFF = Row(
     "partition",
@@ -92,9 +96,15 @@ CUT_OFF = Row(
     Site.mend_network,
     "host3 was cut off",
     (ABSENCE,),
+    cause="silent",
 )
 STOPPED = Row(
-    "stopped daemon", lambda site: site.lab.stop(3), start_daemon, "host3 left cleanly", (ABSENCE,)
+    "stopped daemon",
+    lambda site: site.lab.stop(3),
+    start_daemon,
+    "host3 left cleanly",
+    (ABSENCE,),
+    cause="stopped",
 )
 ALL_KILLED = Row("killed all members", kill_members(1, 2, 3), start_members(1, 2, 3), OUTAGE)
 ONE_LINK = (
@@ -109,13 +119,13 @@ ONE_LINK = (
         signal_daemon(signal.SIGCONT),
         "host3 was frozen",
         (ABSENCE,),
+        cause="paused",
     ),
     CUT_OFF,
 )
 TWO_LINKS = (
     KILLED,
     STOPPED,
-    CUT_OFF,
     ALL_KILLED,
     Row(
         "lost link",
@@ -123,6 +133,7 @@ TWO_LINKS = (
         Site.mend_network,
         "host3 to host1 and host2: link 1 is down",
         summary="redundancy is lost: link 1 of host3 is down",
+        cause="link_down",
     ),
 )
 
@@ -138,10 +149,14 @@ class Fault(NamedTuple):
     recovered: float
 
 
+def list_causes(fault: Fault, incidents: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    recent = [x for x in incidents if (x["end"] or x["start"]) > fault.start or x["is_ongoing"]]
+    return [x for x in recent if not re.search(LOAD, x["text"])]
+
+
 def find_errors(row: Row, fault: Fault, incidents: list[dict[str, Any]]) -> Iterator[str]:
     """Yield how a history in the format of `--json` differs from what the test did."""
-    recent = [x for x in incidents if (x["end"] or x["start"]) > fault.start or x["is_ongoing"]]
-    causes = [x for x in recent if not re.search(LOAD, x["text"])]
+    causes = list_causes(fault, incidents)
     if len(causes) != 1 or row.incident not in causes[0]["text"]:
         yield f"expected only {row.incident!r}"
         return
@@ -160,13 +175,24 @@ def find_errors(row: Row, fault: Fault, incidents: list[dict[str, Any]]) -> Iter
             yield f"{text!r} ended between {fault.healed} and {fault.recovered}"
 
 
+def find_wrong_findings(row: Row, start: float, doctor: dict[str, Any]) -> Iterator[str]:
+    """Yield how doctor's findings about the ring since `start` differ from the incident."""
+    findings = doctor["daemons"]["unisonod"]["findings"]
+    recent = [x for x in findings if (x["end"] or x["start"] or 0) > start]
+    told = [(x["cause"], x["nodes"]) for x in recent if not re.search(LOAD, x["text"])]
+    if told != [(row.cause, [3])] * bool(row.cause):
+        yield f"expected the cause {row.cause!r}: {recent}"
+
+
 def compare_hosts(site: Site, row: Row, fault: Fault) -> Iterator[str]:
     agreed = set()
     for n in site.lab.nodes:
         status = site.read_json(n, "status", "--seconds=0.3")
         histories = {"status": status["history"]["incidents"]}
         if n == site.failed:
-            histories["doctor"] = site.read_json(n, "doctor")["history"]["incidents"]
+            doctor = site.read_json(n, "doctor")
+            histories["doctor"] = doctor["history"]["incidents"]
+            yield from find_wrong_findings(row, fault.start + site.skews[n], doctor)
         if n in (site.healthy, site.failed):
             histories["the page"] = site.read_history(n)
         for tool, incidents in histories.items():
@@ -186,7 +212,7 @@ def await_health(site: Site) -> None:
     assert poll(is_healthy, 60, 0.2), site.read_summary(site.failed)
 
 
-def check(site: Site, row: Row) -> None:
+def check(site: Site, row: Row) -> Fault:
     has_healed = False
     try:
         if not site.is_running:
@@ -209,9 +235,28 @@ def check(site: Site, row: Row) -> None:
         deadline = time.monotonic() + SETTLE_SECONDS_MAX
         while errors := [*compare_hosts(site, row, fault)]:
             assert time.monotonic() < deadline, "\n".join([str(fault), *errors])
+        return fault
     finally:
         if not has_healed:
             site.power_off()
+
+
+def find_errors_after_restart(site: Site, partition: Fault) -> Iterator[str]:
+    """Yield what is wrong after a partition, and a restart of host 3 with a wrong address."""
+    for n in site.lab.nodes:
+        histories = {"status": site.read_json(n, "status")["history"]["incidents"]}
+        if n in (site.healthy, site.failed):
+            histories["the page"] = site.read_history(n)
+        fault = Fault(*(each + site.skews[n] for each in partition))
+        for tool, incidents in histories.items():
+            recent = list_causes(fault, incidents)
+            errors = [*find_errors(CUT_OFF, fault, recent[:1])]
+            later = [(each["text"], each["is_ongoing"]) for each in recent[1:]]
+            if len(later) != 2 or later[0] != ("host3 left cleanly", False):
+                errors.append("expected the restart and the address")
+            elif not (re.match("host3: .*link 1", later[1][0]) and later[1][1]):
+                errors.append("expected that host3 lacks its address")
+            yield from (f"{tool} on host{n}: {each}\n{json.dumps(recent)}" for each in errors)
 
 
 def open_site(folders: pytest.TempPathFactory, links: int, skews: dict[int, int]) -> Iterator[Site]:
@@ -248,3 +293,23 @@ class TestTwoLinksAndWrongClocks:
     @rows(TWO_LINKS)
     def test_every_host_tells_what_happened(self, site: Site, row: Row) -> None:
         check(site, row)
+
+    def test_partition_and_wrong_address_are_one_incident_each(self, site: Site) -> None:
+        """The partition is checked at once, and again when its node has forgotten it."""
+        partition = check(site, CUT_OFF)
+        file = site.network.host(3).path(CONF_PATH)
+        text = file.read_text()
+        address = site.network.addresses(3)[1]
+        time.sleep(7)
+        try:
+            site.lab.stop(3)
+            file.write_text(text.replace(f"ring1_addr: {address}", f"ring1_addr: {address}9"))
+            start_daemon(site)
+            deadline = time.monotonic() + 2 * SETTLE_SECONDS_MAX
+            time.sleep(FAULT_SECONDS)
+            while errors := [*find_errors_after_restart(site, partition)]:
+                assert time.monotonic() < deadline, "\n".join([str(partition), *errors])
+            assert "redundancy is lost" in site.read_summary(site.healthy)
+        finally:
+            file.write_text(text)
+            site.power_off()

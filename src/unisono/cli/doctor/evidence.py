@@ -1,7 +1,8 @@
 """The recent incidents of all nodes, and the record of which ones a finding already explains.
 
-Rules run from the most specific cause to the least. Each one that produces a finding also claims
-the nodes and the period concerned, so that later rules do not report its symptoms as causes.
+What has ended is in the `history` that all tools share, and explains the symptoms of its time. The
+rules for the present run from the most specific cause to the least. Each one that produces a
+finding also claims its nodes and period, so that later rules do not report its symptoms as causes.
 """
 
 from __future__ import annotations
@@ -9,11 +10,13 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from itertools import combinations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from unisono.cli.departures import LAG_SECONDS, LEAD_SECONDS, RECOVERY_SECONDS
 from unisono.cli.doctor.report import Cause, Commands, Finding
-from unisono.cli.events import LINK_KINDS, format_time
+from unisono.cli.events import LINK_KINDS, RECURRENCE_SECONDS, Event, format_time
+from unisono.cli.incidents import read_incidents
 from unisono.engine.incidents import Kind
 
 if TYPE_CHECKING:
@@ -89,6 +92,16 @@ def concurrent(episodes: Iterable[Episode], slack: float = LAG_SECONDS) -> list[
     return groups
 
 
+def _find_recurring(history: Sequence[Event]) -> list[Event]:
+    parts = (part for event in history for part in (event, *event.consequences))
+    recurring = [each for each in parts if each.kind == Kind.LINK_DOWN and each.count > 1]
+    cuts = [each for each in history if each.kind == Kind.RING and each.verdict == "silent"]
+    for later, earlier in combinations(cuts, 2):
+        if later.nodes == earlier.nodes and later.time - earlier.latest_end <= RECURRENCE_SECONDS:
+            recurring += [each for each in (later, earlier) if each not in recurring]
+    return recurring
+
+
 class Evidence:
     """What one node's status reveals about the cluster during the last `seconds`."""
 
@@ -112,6 +125,11 @@ class Evidence:
             known = {None, *self.nodes, *self.members}
             incidents = [item for item in incidents if item["node"] in known]
         self.rings = [(item["start"], item["ring"]) for item in incidents if "ring" in item]
+        names = {str(node): self.name(node) for node in self.nodes}
+        self.history = read_incidents({**status, "names": names}, None).events
+        """The incidents that `status` and the live views list, newest first."""
+        self.recurring = _find_recurring(self.history)
+        """The failures of links, and the departures without another cause, that have repeated."""
         self._episodes = [self._episode(incident) for incident in incidents]
         self.notes: list[str] = []
         """Observations that need no action."""
@@ -125,8 +143,14 @@ class Evidence:
         """The nodes that this one cannot judge, because a finding explains all links to them."""
         self._explained_links: set[tuple[int, int | None]] = set()
         self._claims: list[_Claim] = []
+        for event in self.history:
+            is_over = event.subjects and not event.is_ongoing and event not in self.recurring
+            if is_over and event.kind != Kind.RING:
+                self.claim(event.nodes, Period(event.earliest, event.end or event.time))
 
     def _episode(self, incident: IncidentStatus) -> Episode:
+        if incident["kind"] == Kind.LINK_DOWN and not self._is_flapping(incident):
+            incident = {**incident, "start": incident["last"], "count": 1}  # the rest is history
         start, last, end = incident["start"], incident["last"], incident["end"]
         if end is not None and incident["count"] > 1 and incident["kind"] in _RECURRING_KINDS:
             interval = (last - start) / (incident["count"] - 1)
@@ -150,6 +174,11 @@ class Evidence:
             incident["value"],
             incident["detail"],
         )
+
+    def _is_flapping(self, outage: IncidentStatus) -> bool:
+        ends = outage["reporter"], outage["node"]
+        recent = (each for each in self.recurring if each.latest_end >= outage["start"])
+        return any(not each.nodes.isdisjoint(ends) for each in recent)
 
     # -- queries -----------------------------------------------------------------------------------
 
@@ -220,13 +249,7 @@ class Evidence:
         return any(sign > left_at for sign in signs)
 
     def has_survived(self, node: int, at: float) -> bool:
-        """Return True if the incarnation of `node` that ran at the time `at` was heard later."""
-        starts = [item.last for item in self.episodes(Kind.STARTED, node=node)]
-        restart = min((start for start in starts if start > at - 1), default=math.inf)
-        signs = [moment for moment, ring in self.rings if node in ring["joined"]]
-        signs += [item.last for item in self.episodes(Kind.STOPPED, node=node)]
-        if restart < math.inf:
-            return any(at < moment < restart for moment in signs)
+        """Return True if the process of an absent `node` was heard after the time `at`."""
         for row in self.status["diagnosis"]["matrix"]:
             heard = self.now - row["age_ms"] / 1_000
             if row["node"] == node and heard - row["uptime_seconds"] < at < heard:
@@ -364,6 +387,12 @@ class Evidence:
         """Return a finding whose text also states when it happened and what it did to the ring."""
         if cause not in (Cause.STOPPED, Cause.CRASHED) and (count := self.removals(nodes, period)):
             text += f"; this broke the ring {times(count)}"
+        return self.dated_finding(cause, nodes, period, text, remedy)
+
+    def dated_finding(
+        self, cause: Cause, nodes: Collection[int], period: Period, text: str, remedy: str
+    ) -> Finding:
+        """Return a finding whose text also states when it happened."""
         text += f" ({self._describe(period)})"
         end = None if period.is_ongoing else period.end
         return Finding(text, remedy, cause, tuple(sorted(nodes)), period.start, end)

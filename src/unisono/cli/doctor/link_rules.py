@@ -1,4 +1,4 @@
-"""Rules for network faults, which they locate by what the affected links have in common."""
+"""Rules for current network faults, which they locate by what the affected links have in common."""
 
 import math
 from collections import Counter
@@ -18,7 +18,7 @@ from unisono.cli.doctor.evidence import (
 from unisono.cli.doctor.report import Cause, Finding
 from unisono.engine.incidents import Kind
 
-_CHECK_NETWORK: Final = "Check the cables, network cards and switches on that path"
+CHECK_NETWORK: Final = "Check the cables, network cards and switches on that path"
 
 
 class _Quality(NamedTuple):
@@ -47,7 +47,7 @@ _QUALITIES: Final = (
         Kind.LOSS,
         Cause.LOSS,
         "loses up to {}% of the pings",
-        f"{_CHECK_NETWORK} for errors and drops: `ip -s link`, `ethtool -S`",
+        f"{CHECK_NETWORK} for errors and drops: `ip -s link`, `ethtool -S`",
         "loses packets",
         20,
     ),
@@ -60,6 +60,7 @@ _QUALITIES: Final = (
         5,
     ),
 )
+QUALITY_REMEDIES: Final = {each.cause: each.remedy for each in _QUALITIES}
 
 
 def blame(episodes: Sequence[Episode], evidence: Evidence) -> set[int]:
@@ -110,6 +111,8 @@ def check_quality(evidence: Evidence) -> Iterator[Finding]:
         for link, group in _by_link(evidence.unexplained(quality.kind)):
             nodes, period = blame(group, evidence), span(group)
             evidence.claim(nodes, Period(period.start - quality.lead_seconds, period.end), link)
+            if not period.is_ongoing:
+                continue
             values = [episode.value for episode in group]
             value = min(values) if quality.kind is Kind.MTU else max(values)
             problem = quality.problem.format(value) if value else quality.unmeasured
@@ -128,6 +131,8 @@ def check_direction(evidence: Evidence) -> Iterator[Finding]:
         ]
         start = min([period.start, *(outage.start for outage in outages)])
         evidence.claim(nodes, Period(start, period.end), link)
+        if not period.is_ongoing:
+            continue
         deaf, heard = {item.node for item in group}, {item.reporter for item in group}
         is_new = any(
             item.period.is_ongoing and item.node in deaf
@@ -151,13 +156,16 @@ def check_outages(evidence: Evidence) -> Iterator[Finding]:
         if repeated := [episode for episode in group if episode.occurrences > 1]:
             nodes, period = blame(repeated, evidence), span(repeated)
             evidence.claim(nodes, period, link)
+            if not period.is_ongoing:
+                continue
             count = max(episode.occurrences for episode in repeated)
             text = (
                 f"{_where(link, nodes, repeated, evidence)} is flapping: it failed {times(count)}"
             )
-            remedy = f"{_CHECK_NETWORK}: `dmesg` shows each loss of carrier"
+            remedy = f"{CHECK_NETWORK}: `dmesg` shows each loss of carrier"
             yield evidence.finding(Cause.LINK_FLAPPING, nodes, period, text, remedy)
     outages = evidence.unexplained(Kind.LINK_DOWN) + list(_failed_first_contacts(evidence))
+    outages = [outage for outage in outages if outage.period.is_ongoing]
     complete = [outage for outage in outages if _is_complete(outage, evidence)]
     for group in concurrent(complete):
         yield from _unreachable(group, evidence)
@@ -165,48 +173,46 @@ def check_outages(evidence: Evidence) -> Iterator[Finding]:
         nodes = blame(group, evidence)
         evidence.claim(nodes, span(group), link)
         text = f"{_where(link, nodes, group, evidence)} is down; the other links carry all traffic"
-        remedy = f"{_CHECK_NETWORK}, and that firewalls allow UDP (port {evidence.ports})"
+        remedy = f"{CHECK_NETWORK}, and that firewalls allow UDP (port {evidence.ports})"
         yield evidence.finding(Cause.LINK_DOWN, nodes, span(group), text, remedy)
 
 
 def _failed_first_contacts(evidence: Evidence) -> Iterator[Episode]:
-    """Yield the links that did not come up although the nodes at both ends were running."""
+    """Yield the links that have not come up although the nodes at both ends are running."""
     for episode in evidence.unexplained(Kind.NO_CONTACT):
-        start, end = episode.period
         starts = [item.last for item in evidence.episodes(Kind.STARTED, node=episode.node)]
         disks = evidence.episodes(Kind.SLOW_DISK, node=episode.node)  # they delay the start
-        ready = [*starts, *(disk.period.end for disk in disks)]
-        start = max([start, *(at for at in ready if at <= end)])
+        delays = [min(disk.period.end, evidence.now) for disk in disks]
+        start = max([episode.period.start, *starts, *delays])
         if starts:
-            has_failed = min(end, evidence.now) - start > LAG_SECONDS
+            has_failed = evidence.now - start > LAG_SECONDS
         else:  # the episode of a link that has just come up lasts until the next reading
             is_own = episode.reporter == evidence.me
-            is_up = is_own and evidence.is_up(episode.node, episode.link or 0)
-            has_failed = episode.period.is_ongoing and not is_up
-        if has_failed:
-            yield episode._replace(period=Period(start, end))
+            has_failed = not (is_own and evidence.is_up(episode.node, episode.link or 0))
+        if has_failed and episode.period.is_ongoing:
+            yield episode._replace(period=Period(start, math.inf))
 
 
 def _is_complete(outage: Episode, evidence: Evidence) -> bool:
-    """Return True if all links between the two nodes were down at the time."""
+    """Return True if all links between the two nodes are down."""
     row = evidence.rows.get(outage.reporter) or evidence.rows[evidence.me]
     peer = outage.node if row["node"] != outage.node else outage.reporter
-    middle = (outage.period.start + min(outage.period.end, evidence.now)) / 2
+    middle = (outage.period.start + evidence.now) / 2
     down = {
         other.link
         for other in evidence.episodes(Kind.LINK_DOWN, Kind.NO_CONTACT, node=outage.node)
         if other.reporter == outage.reporter and other.period.start <= middle <= other.period.end
     }
     cells = [cell for cell in row["links"] if cell["node"] == peer]
-    if outage.period.is_ongoing:  # a node keeps and shares few incidents, but its row is complete
-        down.update(cell["link"] for cell in cells if cell["state"] == "down")
+    # A node keeps and shares few incidents, but its row is complete.
+    down.update(cell["link"] for cell in cells if cell["state"] == "down")
     return down >= {cell["link"] for cell in cells}
 
 
 def _unreachable(group: list[Episode], evidence: Evidence) -> Iterator[Finding]:
     """Tell nodes that no other node could reach from a network in which some pairs are broken."""
     pairs = {episode.pair for episode in group}
-    if span(group).is_ongoing and not _reaches_majority(evidence, group):
+    if not _reaches_majority(evidence, group):
         yield _isolated(group, evidence)
         return
     silent = {
@@ -216,9 +222,8 @@ def _unreachable(group: list[Episode], evidence: Evidence) -> Iterator[Finding]:
         and all(frozenset((node, witness)) in pairs for witness in witnesses)
     }
     # With many absent nodes, a witness may have had no room for its incidents about one of them.
-    silent |= _unreached(evidence) & {item.node for item in group if item.period.is_ongoing}
-    if len(evidence.nodes) == 2:
-        yield _past_outage_of_two(group, evidence)
+    silent |= _unreached(evidence) & {item.node for item in group}
+    if len(evidence.nodes) == 2:  # a link is up again, and the reports have yet to say so
         return
     if len(evidence.rows) == 2:  # each is the only witness against the other
         silent -= evidence.rows.keys()
@@ -277,15 +282,6 @@ def _isolated(group: list[Episode], evidence: Evidence) -> Finding:
     )
 
 
-def _past_outage_of_two(group: list[Episode], evidence: Evidence) -> Finding:
-    (peer,) = evidence.nodes - {evidence.me}
-    finding = _silent(peer, group, evidence)
-    if finding.cause is Cause.CRASHED:
-        return finding
-    text = f"{evidence.names(evidence.nodes)} could not reach each other"
-    return evidence.finding(Cause.PARTITION, evidence.nodes, span(group), text, finding.remedy)
-
-
 def check_missed_messages(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Finding]:
     """Report lost messages, unless a fault of the same time accounts for them."""
     if any(item.cause in (Cause.FIREWALL, Cause.CONGESTION) for item in findings):
@@ -315,35 +311,23 @@ def check_missed_messages(evidence: Evidence, findings: Sequence[Finding]) -> It
 def _silent(node: int, episodes: list[Episode], evidence: Evidence) -> Finding:
     period, name = span(episodes), evidence.name(node)
     evidence.claim([node], period)
-    if period.is_ongoing:
-        if node in evidence.live_hosts:
-            text = (
-                f"No packets are arriving from {name}, although its host answers ARP: its daemon "
-                "is frozen or not running, or its packets are filtered or misrouted"
-            )
-        elif all(episode.kind == Kind.NO_CONTACT for episode in episodes):
-            text = f"No packets have arrived from {name}: its daemon is not running, or is cut off"
-        else:
-            text = (
-                f"No packets are arriving from {name}, which has not announced a shutdown. From "
-                "outside, a host that is down, frozen or cut off looks the same"
-            )
-        exits = evidence.episodes(Kind.EXITED, node=node)
-        if any(abs(item.last - period.start) < LAG_SECONDS for item in exits):
-            text += ". Its port was found closed at the time, so its process may have ended"
-        remedy = (
-            "Run `unisono doctor` on that node. If its daemon is running, check its network, and "
-            f"allow UDP (port {evidence.ports}) in both directions"
-        )
-        return evidence.finding(Cause.SILENT, [node], period, text, remedy)
-    starts = evidence.episodes(Kind.STARTED, node=node)
-    if any(period.start < item.last <= period.end for item in starts):
+    if node in evidence.live_hosts:
         text = (
-            f"{name} went silent and came back as a new process: it crashed, or its host was reset"
+            f"No packets are arriving from {name}, although its host answers ARP: its daemon is "
+            "frozen or not running, or its packets are filtered or misrouted"
         )
-        remedy = f"On that node, check `last reboot` and {evidence.commands.log}"
-        return evidence.finding(Cause.CRASHED, [node], period, text, remedy)
-    text = f"{name} was silent: no other node could reach it"
-    if starts:
-        text += ", although its daemon kept running"
-    return evidence.finding(Cause.SILENT, [node], period, text, f"{_CHECK_NETWORK}: `dmesg`")
+    elif all(episode.kind == Kind.NO_CONTACT for episode in episodes):
+        text = f"No packets have arrived from {name}: its daemon is not running, or is cut off"
+    else:
+        text = (
+            f"No packets are arriving from {name}, which has not announced a shutdown. From "
+            "outside, a host that is down, frozen or cut off looks the same"
+        )
+    exits = evidence.episodes(Kind.EXITED, node=node)
+    if any(abs(item.last - period.start) < LAG_SECONDS for item in exits):
+        text += ". Its port was found closed at the time, so its process may have ended"
+    remedy = (
+        "Run `unisono doctor` on that node. If its daemon is running, check its network, and "
+        f"allow UDP (port {evidence.ports}) in both directions"
+    )
+    return evidence.finding(Cause.SILENT, [node], period, text, remedy)

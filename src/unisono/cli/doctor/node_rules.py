@@ -34,7 +34,10 @@ SHUTDOWN_SECONDS: Final = 10.0
 """How long after announcing its shutdown a daemon may exit."""
 _SLOW_DISK_REMEDY: Final = "Check the disk and its load on that node: `iostat -x 1`, `dmesg`"
 _DISK_ERROR_REMEDY: Final = "Check the free space and the permissions of that directory"
-_PAUSE_REMEDY: Final = (
+INTERFACE_REMEDY: Final = (
+    "Check `ip address` on that node; the link opens by itself once its address is back"
+)
+PAUSE_REMEDY: Final = (
     "Look for what keeps the process from running on that node: CPU load or a CPU limit, swapping, "
     "or a paused or migrating VM (`vmstat 1`, `/proc/pressure`)"
 )
@@ -98,14 +101,15 @@ def check_interfaces(evidence: Evidence) -> Iterator[Finding]:
     for episode in evidence.episodes(Kind.INTERFACE_MISSING):
         start, end = episode.period
         evidence.claim([episode.node], Period(start - INTERFACE_POLL_SECONDS, end), episode.link)
-        if episode.node == evidence.me and evidence.is_accounted_for(episode.link):
+        is_reported = episode.node == evidence.me and evidence.is_accounted_for(episode.link)
+        if is_reported or not episode.period.is_ongoing:
             continue
         yield evidence.finding(
             Cause.INTERFACE_MISSING,
             [episode.node],
             episode.period,
             f"{evidence.name(episode.node)} lacks a network interface: {episode.detail}",
-            "Check `ip address` on that node; the link opens by itself once its address is back",
+            INTERFACE_REMEDY,
         )
 
 
@@ -127,7 +131,8 @@ def check_disks(evidence: Evidence) -> Iterator[Finding]:
 
 def check_pauses(evidence: Evidence) -> Iterator[Finding]:
     """Report processes that did not run. Short pauses count only if they broke the ring."""
-    pauses = evidence.episodes(Kind.PAUSED, Kind.STUTTERING)
+    pauses = evidence.episodes(Kind.STUTTERING)
+    pauses += [item for item in evidence.episodes(Kind.PAUSED) if not _is_past(evidence, item)]
     pauses += [item for item in evidence.episodes(Kind.SHORT_PAUSE) if _was_noticed(evidence, item)]
     for group in concurrent(pauses):
         # A long pause of one node must not implicate others that were briefly busy meanwhile.
@@ -137,11 +142,20 @@ def check_pauses(evidence: Evidence) -> Iterator[Finding]:
         for alike in _by_severity(serious, evidence.now):
             nodes, period = {episode.node for episode in alike}, span(alike)
             text = _describe_pauses(evidence, alike)
-            finding = evidence.finding(Cause.PAUSED, nodes, period, text, _PAUSE_REMEDY)
+            finding = evidence.finding(Cause.PAUSED, nodes, period, text, PAUSE_REMEDY)
             if alike[0].kind != Kind.SHORT_PAUSE or evidence.removals(nodes, period):
                 yield finding
             elif period.end >= evidence.since:
                 evidence.notes.append(f"{finding.text}; the ring was not affected")
+
+
+def _is_past(evidence: Evidence, pause: Episode) -> bool:
+    """Return True if a pause is over, and the history lists it as the cause of a departure."""
+    freezes = (x for x in evidence.history if x.kind == Kind.PAUSED and x.subjects and x.end)
+    return not pause.period.is_ongoing and any(
+        pause.node in each.nodes and pause.period.overlaps(Period(each.time, each.latest_end))
+        for each in freezes
+    )
 
 
 def _by_severity(pauses: list[Episode], now: float) -> Iterator[list[Episode]]:
@@ -215,7 +229,7 @@ def check_overload(evidence: Evidence) -> Iterator[Finding]:
                 f"The processors of {evidence.names(nodes)} are overloaded, which delays packets: "
                 f"at worst, {worst(group).detail}"
             )
-            yield evidence.finding(Cause.PAUSED, nodes, period, text, _PAUSE_REMEDY)
+            yield evidence.finding(Cause.PAUSED, nodes, period, text, PAUSE_REMEDY)
 
 
 def _is_during(symptom: Episode, overloads: list[Episode], evidence: Evidence) -> bool:
@@ -259,9 +273,9 @@ def _client_finding(evidence: Evidence, node: int, group: list[Episode], remedy:
 
 
 def check_exits(evidence: Evidence) -> Iterator[Finding]:
-    """Report daemons that were stopped or have crashed."""
+    """Report daemons that are still down after a stop or a crash."""
     commands = evidence.commands
-    for node in sorted(evidence.nodes):  # the peers remember how this node's last process ended
+    for node in sorted(evidence.nodes):
         name = evidence.name(node)
         stops = evidence.episodes(Kind.STOPPED, node=node)
         for at in _instants(stops):
@@ -272,6 +286,8 @@ def check_exits(evidence: Evidence) -> Iterator[Finding]:
                 evidence.claim((), period, pairs=pairs)
                 continue
             evidence.claim([node], period)
+            if not period.is_ongoing:
+                continue
             own = [item for item in stops if item.reporter == node and abs(item.last - at) < 2]
             if own and own[0].value:
                 text = f"{name} exited with status {own[0].value}: {own[0].detail}"
@@ -279,8 +295,6 @@ def check_exits(evidence: Evidence) -> Iterator[Finding]:
                 yield evidence.finding(Cause.CRASHED, [node], period, text, remedy)
                 continue
             remedy = f"If that is not intended, run {commands.start} on that node"
-            if not period.is_ongoing:
-                remedy = f"If that was not intended, check {commands.log} on that node"
             text = f"{name} was shut down cleanly"
             yield evidence.finding(Cause.STOPPED, [node], period, text, remedy)
         yield from _check_crashes(evidence, node, stops)
@@ -291,7 +305,6 @@ def _check_crashes(evidence: Evidence, node: int, stops: list[Episode]) -> Itera
     name, commands = evidence.name(node), evidence.commands
     outages = evidence.episodes(Kind.LINK_DOWN, node=node)
     silences = evidence.episodes(Kind.NO_CONTACT, node=node)
-    reported = Period(0, 0)
     for at in _instants(evidence.episodes(Kind.EXITED, node=node)):
         # The port of a node that has yet to start is closed too, and its links may fail later.
         unused = {
@@ -303,31 +316,29 @@ def _check_crashes(evidence: Evidence, node: int, stops: list[Episode]) -> Itera
         onsets = [start for outage in used for start in (outage.period.start, outage.last)]
         was_up = any(abs(at - start) < LAG_SECONDS for start in onsets)
         was_stopped = any(stop.period.overlaps(Period(at, at), SHUTDOWN_SECONDS) for stop in stops)
-        if not was_up or was_stopped or at < reported.end or node in evidence.out_of_sight:
+        if not was_up or was_stopped or node in evidence.out_of_sight:
             continue
-        period = evidence.absence(node, at)
-        remedy = f"On that node, check {commands.log} and `unisono blackbox`"
         if evidence.has_survived(node, at):
             if at >= evidence.since:
                 evidence.notes.append(
                     f"packets for {name} were refused although its daemon kept running: a firewall "
                     "rejected them, or another host had its address"
                 )
-            continue
-        if any(start.last > at - 1 for start in evidence.episodes(Kind.STARTED, node=node)):
-            text = f"{name} crashed or was killed: it exited unannounced, and was started again"
+        elif not evidence.absence(node, at).is_ongoing:
+            evidence.claim([node], evidence.absence(node, at))
         elif _stays_closed(evidence, node, at):
             period = Period(at, math.inf)
             text = (
                 f"{name} crashed or was killed, unless a firewall now rejects its traffic: it fell "
                 "silent unannounced, and its port was repeatedly found closed"
             )
-            remedy += f", then run {commands.start}"
-        else:
-            continue
-        reported = period
-        evidence.claim([node], period)
-        yield evidence.finding(Cause.CRASHED, [node], period, text, remedy)
+            remedy = (
+                f"On that node, check {commands.log} and `unisono blackbox`, then run "
+                f"{commands.start}"
+            )
+            evidence.claim([node], period)
+            yield evidence.finding(Cause.CRASHED, [node], period, text, remedy)
+            return
 
 
 def _stays_closed(evidence: Evidence, node: int, at: float) -> bool:

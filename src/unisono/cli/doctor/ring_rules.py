@@ -4,7 +4,7 @@ Current faults come before those that have ended, and causes before their conseq
 is examined first, because its own faults make healthy peers look faulty. After the rules that find
 causes, others report each change of the ring that no finding explains, so that none passes for
 health. The rules about the ring as a whole are here; those about one node or link are in
-`node_rules`, `link_rules`, `drop_rules` and `device_rules`.
+`node_rules`, `link_rules`, `drop_rules` and `device_rules`. `past` reports what has ended.
 """
 
 from __future__ import annotations
@@ -28,12 +28,13 @@ from unisono.cli.doctor.host_network import HostNetwork
 from unisono.cli.doctor.link_rules import blame
 from unisono.cli.doctor.network_rules import check_network
 from unisono.cli.doctor.node_rules import claim_rejection
+from unisono.cli.doctor.past import HARMLESS, VERDICTS, check_past
 from unisono.cli.doctor.report import Cause, Commands, Finding, Report, State
 from unisono.cli.health import describe_level, describe_releases, nodes_by_release
 from unisono.engine.incidents import Kind
 
 if TYPE_CHECKING:
-    from unisono.engine.status import RingChangeStatus, Status
+    from unisono.engine.status import Status
 
 RECENT_MINUTES: Final = 15
 """How long a fault that has ended is reported by default."""
@@ -42,24 +43,11 @@ CLOCK_OFFSET_MS_MIN: Final = 1_000
 ANSWER_MS_MAX: Final = 1_000
 """The age beyond which a row was not an answer to the doctor's own requests."""
 _TRY_AGAIN: Final = "Wait a few seconds, then run `unisono doctor` again"
-_HARMLESS: Final = (Cause.CLIENT_BACKLOG, Cause.DISK_ERROR)
-"""The causes that never remove a node from the ring."""
 _DISRUPTIVE: Final = (
     Cause.PAUSED, Cause.LATENCY, Cause.LOSS, Cause.ONE_WAY, Cause.PARTITION, Cause.LINK_FLAPPING,
     Cause.CONFIG_MISMATCH, Cause.ADDRESS_CONFLICT, Cause.ROUTE, Cause.FIREWALL, Cause.CONGESTION,
 )  # fmt: skip
 """The causes that can also remove nodes other than the faulty one."""
-_VERDICTS: Final = {
-    "silent": (Cause.SILENT, "it did not answer"),
-    "one_way": (Cause.ONE_WAY, "its links worked in one direction only"),
-    "partition": (Cause.PARTITION, "it could not reach all members"),
-    "narrow": (Cause.MTU, "its links dropped all but the smallest packets"),
-    "slow": (Cause.LATENCY, "it answered too slowly"),
-    "lossy": (Cause.LOSS, "too many of its packets were lost"),
-    "stuttering": (Cause.PAUSED, "it stalled again and again"),
-    "joining": (Cause.UNKNOWN, "its admission took unusually long"),
-}
-"""The cause and the description of each reason for which a node is excluded."""
 
 
 def examine(
@@ -76,6 +64,7 @@ def examine(
     evidence = Evidence(status, commands, 60 * minutes)
     findings = check_network(evidence, network or HostNetwork())
     findings += [finding for rule in _CAUSE_RULES for finding in rule(evidence)]
+    findings += [*check_past(evidence, findings)]
     findings = [item for item in findings if not _is_exit_after_rejection(item, findings)]
     for current in _check_settings(evidence, findings):  # it replaces the record of its onset
         findings = [current, *(item for item in findings if not _is_same_fault(item, current))]
@@ -309,49 +298,43 @@ def check_exclusions(evidence: Evidence, findings: Sequence[Finding]) -> Iterato
     for node, group in evidence.by_node(Kind.EXCLUDED):
         local = [episode for episode in group if episode.reporter == evidence.me]
         if (
-            not local
+            not (local and span(local).is_ongoing)
             or node in evidence.out_of_sight
             or any(_is_explained(end, local[-1].last, findings) for end in (node, evidence.me))
         ):
             continue
         verdict = local[-1].detail.rpartition(" ")[2]
-        cause, reason = _VERDICTS.get(verdict, (Cause.UNKNOWN, f"of the verdict {verdict}"))
+        cause, reason = VERDICTS.get(verdict, (Cause.UNKNOWN, f"of the verdict {verdict}"))
         text = f"{evidence.name(node)} was excluded from the ring because {reason}"
         remedy = "Check the load and the network of that node; `unisono view` shows its links"
         yield evidence.finding(cause, [node], span(local), text, remedy)
 
 
 def check_removals(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Finding]:
-    """Report members that were lost, and tokens that timed out, for no known reason."""
+    """Report members that have been lost for no known reason, and are still absent."""
     remedy = f"Check {evidence.commands.log} on the nodes, and `unisono blackbox`"
-    losses: dict[int, list[float]] = {}
-    for at, ring in evidence.rings:
-        lost = set(ring["left"]).difference(ring["stopped"], evidence.out_of_sight)
-        if evidence.monitors_links:
-            lost &= evidence.nodes
-        if _is_part_of_joining(evidence, at, ring):
+    for event in evidence.history:
+        if not (event.kind == Kind.RING and event.is_ongoing):
             continue
-        for node in lost:
-            if not any(_is_explained(end, at, findings) for end in (node, evidence.me)):
-                losses.setdefault(node, []).append(at)
-    for node, moments in sorted(losses.items()):
-        period = Period(moments[0], evidence.absence(node, moments[-1]).end)
-        if not evidence.monitors_links:
+        period = Period(event.time, math.inf)
+        own_side = evidence.me in event.nodes
+        absent = evidence.nodes - evidence.members if own_side else event.nodes - evidence.members
+        if evidence.monitors_links:
+            absent &= evidence.nodes
+        for node in sorted(absent - evidence.out_of_sight):
+            if any(_is_explained(end, event.time, findings) for end in (node, evidence.me)):
+                continue
+            if evidence.monitors_links:
+                text = f"{evidence.name(node)} dropped out of the ring, and the cause is not known"
+                yield evidence.finding(Cause.UNKNOWN, [node], period, text, remedy)
+                continue
             text = (
                 f"{evidence.name(node)} stopped responding. This transport does not monitor links, "
                 "so it is not known whether it crashed, was paused or was cut off"
             )
             verdict = _silence(evidence, node, text, remedy)
-            if period.is_ongoing:
-                evidence.account_for([node], None)
+            evidence.account_for([node], None)
             yield evidence.finding(verdict.cause, verdict.nodes, period, verdict.text, remedy)
-        else:
-            text = f"{evidence.name(node)} dropped out of the ring, and the cause is not known"
-            yield evidence.finding(Cause.UNKNOWN, [node], period, text, remedy)
-    for episode in evidence.episodes(Kind.TOKEN_LOST):
-        if not losses and not _is_explained(None, episode.last, findings):
-            text = "The token was lost, and the cause is not known"
-            yield evidence.finding(Cause.UNKNOWN, (), episode.period, text, remedy)
 
 
 def check_unresponsive(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Finding]:
@@ -427,20 +410,12 @@ def _is_explained(node: int | None, at: float, findings: Sequence[Finding]) -> b
         and finding.start - RECOVERY_SECONDS <= at
         and (finding.end is None or at <= finding.end + RECOVERY_SECONDS)
         for finding in findings
-        if finding.cause not in _HARMLESS
+        if finding.cause not in HARMLESS
     )
 
 
-def _is_part_of_joining(evidence: Evidence, at: float, ring: RingChangeStatus) -> bool:
-    """Return True if starting nodes dissolved their own ring to enter the main one one by one."""
-    previous = {*ring["members"], *ring["left"]}.difference(ring["joined"])
-    starts = evidence.episodes(Kind.STARTED, node=evidence.me)
-    is_starting = any(at - start.last < RECOVERY_SECONDS for start in starts)
-    return is_starting and 2 * len(previous) < len(evidence.nodes)
-
-
 def _explained_nodes(evidence: Evidence, findings: Sequence[Finding]) -> set[int]:
-    current = [item for item in findings if item.end is None and item.cause not in _HARMLESS]
+    current = [item for item in findings if item.end is None and item.cause not in HARMLESS]
     return evidence.out_of_sight.union(*(finding.nodes for finding in current))
 
 

@@ -12,9 +12,10 @@ from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from unisono._os.command import printable
+from unisono.cli.causes import group_by_cause
 from unisono.cli.events import RING_GAP, STORE_GAP, Event
 from unisono.cli.health import Names, rates
-from unisono.cli.incidents import group_by_cause, on_own_clock
+from unisono.cli.incidents import on_own_clock
 from unisono.cli.watch.ledger import EVENTS_MAX, Gaps, RingLedger, StoreLedger, estimate_skew
 from unisono.cli.watch.snapshot import Daemon, Series, Snapshot, Summary, summarize_status
 from unisono.cli.watch.store_panel import StorePanel, summarize_store

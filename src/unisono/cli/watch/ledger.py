@@ -6,6 +6,7 @@ them, and the times in which it got no answer. All times are on the viewer's wal
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict, deque
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
@@ -28,6 +29,8 @@ SKEW_SECONDS_MIN: Final = 1.0
 """A smaller difference between two clocks cannot be told from the delay of a response."""
 SAME_START_SECONDS: Final = 10.0
 """How far the start of one incident can differ between two responses."""
+_ADVICE: Final = re.compile(r"(; |\. | \(|: (is it|check|run|see|restart) ).*", re.DOTALL)
+"""What follows the failure in an error. The summary has it, for as long as it is of use."""
 
 
 class Gaps:
@@ -42,7 +45,8 @@ class Gaps:
     def begin(self, text: str, at: float) -> None:
         """Record that there is no answer. This is idempotent."""
         if not self._is_ongoing():
-            self.events.append(Event(self._kind, True, None, printable(text), at, at, None, True))
+            text = printable(_ADVICE.sub("", text))
+            self.events.append(Event(self._kind, True, None, text, at, at, None, True))
 
     def end(self, at: float) -> None:
         """Record an answer."""

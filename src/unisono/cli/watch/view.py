@@ -182,4 +182,4 @@ def _escape(value: object) -> object:
     """Make control characters visible, as in a terminal. They could hide or reorder other text."""
     if isinstance(value, str):
         return value if value.isprintable() else printable(value)
-    return [*map(_escape, value)] if isinstance(value, list | tuple) else value
+    return [*map(_escape, value)] if isinstance(value, list | tuple | frozenset) else value
