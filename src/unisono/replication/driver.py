@@ -137,6 +137,7 @@ class ReplicaDriver:
         self.pair = self.core.pair
         self.me: ProcessId = (0, 0)
         self.names = HostNames({})
+        self._has_read_names = False
         self.stored_release = ""
         """The release that had last written the store when it was loaded, or ""."""
 
@@ -686,7 +687,8 @@ class ReplicaDriver:
         ]
         if self._store is not None:
             running.append(tasks.create_task(self._store.watch()))
-        if self.names.nodes:
+        # A daemon that was too busy to answer must not leave this member without names for good.
+        if self.names.nodes or not self._has_read_names:
             running.append(tasks.create_task(self._follow_names(host)))
         return running
 
@@ -711,6 +713,7 @@ class ReplicaDriver:
         with suppress(UnisonoError, OSError):
             names = await host.read_names()
             self.names = HostNames({node: names[node] or default_host_name(node) for node in names})
+            self._has_read_names = True
 
     async def _follow_names(self, host: Host) -> None:
         while True:

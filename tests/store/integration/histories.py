@@ -15,7 +15,6 @@ from tempfile import TemporaryDirectory
 from tests.store.integration.outages import boot, power_off
 from tests.store.support.lab import Members, simulate
 from unisono import Dict, UnisonoError
-from unisono._base.holds import FAILURE_DETECTION_SECONDS
 from unisono.store.server.admin.overview import AbsenceSummary, OutageSummary, Overview
 
 TOLERANCE_SECONDS = 2.0
@@ -86,6 +85,9 @@ class Run:
             self.cluster.set_clock(self.random.choice(self.nodes), self.random.choice(SKEWS))
             await asyncio.sleep(self.random.uniform(3, 15))
             await self.check(await self.inject())
+            if not self.is_writing and len(self.nodes) > 1:
+                await self.delay_a_tick()
+                await self.read_agreed()
         for task in tasks:
             task.cancel()
 
@@ -125,11 +127,13 @@ class Run:
         else:
             await self.begin(kind, nodes)
         await asyncio.sleep(self.random.uniform(15, 40))
-        if fault.is_outage and witnesses and self.random.random() < 0.3:
+        await self.check_ongoing(fault, witnesses)
+        if fault.is_outage and witnesses and self.random.random() < 0.5:
             self.members.kill(*witnesses)
             await asyncio.sleep(1)
             self.members.start(*witnesses)
             await asyncio.sleep(5)
+            await self.check_ongoing(fault, witnesses)
             self.counts["restarted witnesses"] += 1
         self.heal(kind, nodes)
         await self.wait_for_all()
@@ -147,6 +151,17 @@ class Run:
         await items.set("lone", 2)
         if self.now() - fault.start > TOLERANCE_SECONDS:
             self.waits.append((fault.start, self.now()))
+
+    async def delay_a_tick(self) -> None:
+        """Stall the ring while a key expires, so that some members execute that tick late."""
+        items = await self.members.running[self.nodes[0]].open("items", Dict)
+        await items.set("brief", 1, ttl=1)
+        await asyncio.sleep(0.9)
+        node = self.random.choice(self.nodes)
+        self.cluster.pause(node)
+        await asyncio.sleep(self.random.uniform(0.3, 1.5))
+        self.cluster.resume(node)
+        await asyncio.sleep(3)
 
     async def begin(self, kind: str, nodes: Sequence[int]) -> None:
         if kind == "kill":
@@ -181,8 +196,28 @@ class Run:
 
     # -- checks ------------------------------------------------------------------------------------
 
+    async def check_ongoing(self, fault: Fault, witnesses: Sequence[int]) -> None:
+        """While an outage lasts, each member that is left must have bounds for its start."""
+        for node in witnesses if fault.is_outage else ():
+            outage = (await read_overview(self.members, node)).outages[-1]
+            assert outage.length_seconds is None and outage.margin_seconds is not None, outage
+            latest = self.now() - outage.seconds_ago
+            earliest = latest - outage.margin_seconds
+            text = f"{outage} at {self.now()} for {fault}"
+            assert earliest - TOLERANCE_SECONDS <= fault.start <= latest + TOLERANCE_SECONDS, text
+            assert not self.is_writing or earliest >= fault.start - TOLERANCE_SECONDS, text
+            self.counts["ongoing outages"] += 1
+
     async def check(self, fault: Fault) -> None:
         await asyncio.sleep(2)
+        store, now = await self.read_agreed()
+        self.check_outages(store, now, fault)
+        self.check_waits(store, now)
+        self.check_absences(store, now, fault)
+        self.check_primaries(store, now)
+
+    async def read_agreed(self) -> tuple[Overview, float]:
+        """Return one member's answer and its time, after comparing it with those of the others."""
         answers = [(await read_overview(self.members, x), self.now()) for x in self.nodes]
         store, now = answers[0]
         for other, at in answers:
@@ -191,10 +226,7 @@ class Run:
             assert other.history_seconds is not None and store.history_seconds is not None
             lead = (at - other.history_seconds) - (now - store.history_seconds)
             assert abs(lead) <= AGREEMENT_SECONDS, "the members give different times"
-        self.check_outages(store, now, fault)
-        self.check_waits(store, now)
-        self.check_absences(store, now, fault)
-        self.check_primaries(store, now)
+        return store, now
 
     def check_outages(self, store: Overview, now: float, fault: Fault) -> None:
         outages = [x for x in store.outages if now - x.seconds_ago > fault.start - 2.5]
@@ -213,9 +245,7 @@ class Run:
         margin = outage.margin_seconds or 0
         if self.is_writing:
             earliest = now - outage.seconds_ago - margin
-            # A witness cannot tell how long the ring has taken to notice the fault.
-            blind_seconds = FAILURE_DETECTION_SECONDS if outage.member else 0
-            assert earliest >= fault.start - blind_seconds - TOLERANCE_SECONDS, outage
+            assert earliest >= fault.start - TOLERANCE_SECONDS, f"{outage} at {now} for {fault}"
         self.counts["bounded outages" if margin > TOLERANCE_SECONDS else "exact outages"] += 1
 
     def check_waits(self, store: Overview, now: float) -> None:

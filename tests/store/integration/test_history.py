@@ -9,7 +9,10 @@ from tests.store.integration.histories import check_histories, read_overview, wi
 from tests.store.integration.outages import boot, power_off, restore
 from tests.store.support.lab import Members, simulate
 from unisono import Dict
+from unisono._base.errors import ClusterError, CsError
 from unisono._base.levels import Levels
+from unisono.replication.driver import NAMES_SECONDS
+from unisono.replication.host import Host
 from unisono.store.server import member
 from unisono.store.server.history import HistoryReader
 from unisono.store.state import view_history
@@ -69,6 +72,71 @@ def test_commit_after_a_thaw_does_not_shorten_the_outage(earliest_ms: int, margi
     second = PastView(9, 2, (), (), (), True, served_ms=29_900, began_ms=30_700, ending=ending)
     (outage,) = HistoryReader([first, second], 40_000, str).read().outages
     assert (outage.length_seconds, outage.margin_seconds) == (21.1, margin)
+
+
+def test_outage_whose_only_witness_restarts_is_bounded_by_its_log(tmp_path: Path) -> None:
+    """The frozen members commit their waiting writes in the old view, so the log says nothing."""
+
+    async def work(members: Members) -> None:
+        now = asyncio.get_running_loop().time
+        await asyncio.sleep(100)
+        items = await members.running[1].open("items", Dict)
+        for _ in range(2):
+            await items.set("key", 1)
+            await asyncio.sleep(0.3)
+        start = now()
+        for node in (1, 2):
+            members.cluster.pause(node)
+        await asyncio.sleep(12)
+        members.kill(3)
+        members.start(3)
+        await asyncio.sleep(5)
+        write = asyncio.create_task(items.set("key", 2))
+        await asyncio.sleep(1)
+        for node in (1, 2):
+            members.cluster.resume(node)
+        await write
+        await asyncio.sleep(10)
+        outage = (await read_overview(members, 3)).outages[0]
+        assert outage.margin_seconds is not None
+        assert start - 8 <= now() - outage.seconds_ago - outage.margin_seconds <= start
+
+    simulate(work, 3, tmp_path)
+
+
+def test_bound_of_a_restarted_witness_is_kept_after_a_thaw() -> None:
+    ending = ViewEnding("node3", None, 13_100, 13_100, reason=b"", served_ms=6_000)
+    first = PastView(1, 1, (), (), (), has_survivor=False, began_ms=1_000)
+    second = PastView(9, 2, (), (), (), True, served_ms=29_900, began_ms=30_700, ending=ending)
+    (outage,) = HistoryReader([first, second], 40_000, str).read().outages
+    assert outage.margin_seconds == 7.1
+
+
+def test_time_that_the_clock_has_lost_does_not_move_earlier_events() -> None:
+    ending = ViewEnding("node2", 9_000, 9_500, 9_500, reason=b"", lost_ms=4_000)
+    first = PastView(1, 1, (), (), (), has_survivor=False, began_ms=1_000, primary="node1")
+    second = PastView(9, 2, (), (), (), True, began_ms=10_000, primary="node2", ending=ending)
+    primaries = HistoryReader([first, second], 20_000, str).read().primaries
+    assert [each.seconds_ago for each in primaries] == [23, 10]
+
+
+def test_member_whose_daemon_was_too_busy_for_names_asks_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    failures = [ClusterError(CsError.TRY_AGAIN)]
+
+    async def read_names(_host: Host) -> dict[int, str]:
+        if failures:
+            raise failures.pop()
+        return {node: f"host{node}" for node in (1, 2, 3)}
+
+    async def work(members: Members) -> None:
+        await asyncio.sleep(NAMES_SECONDS + 1)
+        stores = [await read_overview(members, node) for node in members.cluster.nodes]
+        assert {each.primaries[-1].name for each in stores} == {"host1"}
+
+    monkeypatch.setattr(Host, "read_names", read_names)
+    simulate(work, 3, tmp_path)
 
 
 @pytest.mark.parametrize(("node", "rest_seconds"), [(2, 1), (3, 1), (3, 0)])

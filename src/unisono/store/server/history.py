@@ -5,6 +5,7 @@ from itertools import groupby, pairwise, starmap
 from typing import Final, NamedTuple
 
 from msgspec import DecodeError, msgpack
+from msgspec.structs import replace
 
 from unisono._base.conditions import Code
 from unisono.replication.status import StoreCondition
@@ -35,7 +36,7 @@ class HistoryReader:
     def __init__(
         self, views: Sequence[PastView], now_ms: float, show: Callable[[str], str]
     ) -> None:
-        self._views = views
+        self._views = _restore_lost_time(views)
         self._now_ms = max(now_ms, views[-1].began_ms)
         self._show = show
 
@@ -61,7 +62,7 @@ class HistoryReader:
         latest_ms = view.began_ms
         if ending is not None:
             latest_ms = min(max(ending.stalled_ms, previous.began_ms), latest_ms)
-        earliest_ms = min(max(_find_earliest_end(view), previous.began_ms), latest_ms)
+        earliest_ms = min(max(_find_earliest_outage(view), previous.began_ms), latest_ms)
         is_witnessed = ending is not None and ending.earliest_ms is not None
         # Without a witness, even members that were back at once may have been down for long.
         length_ms = view.began_ms - (latest_ms if is_witnessed else earliest_ms)
@@ -104,13 +105,42 @@ class HistoryReader:
         )
 
 
+def _restore_lost_time(views: Sequence[PastView]) -> list[PastView]:
+    """Return the views as on a clock that has lost no time before the last of them."""
+    restored = []
+    lost_ms = 0
+    for view in reversed(views):
+        ending = view.ending and replace(
+            view.ending,
+            earliest_ms=view.ending.earliest_ms and view.ending.earliest_ms - lost_ms,
+            stalled_ms=view.ending.stalled_ms - lost_ms,
+            noticed_ms=view.ending.noticed_ms - lost_ms,
+            served_ms=view.ending.served_ms - lost_ms,
+        )
+        began_ms = view.began_ms - lost_ms
+        lost_ms += ending.lost_ms if ending else 0
+        served_ms = view.served_ms - lost_ms
+        restored.append(replace(view, began_ms=began_ms, served_ms=served_ms, ending=ending))
+    return restored[::-1]
+
+
 def _find_earliest_end(view: PastView) -> int:
     """Return the earliest time for the failure that has ended the view before this one."""
     ending = view.ending
-    if ending is not None and ending.earliest_ms is not None:
+    if ending is None:
+        return view.served_ms
+    if ending.earliest_ms is not None:
         return min(ending.earliest_ms, ending.stalled_ms)
     # Members whose daemons were frozen may commit in the old view when they thaw, after the outage.
-    return 0 if ending is not None and view.served_ms > ending.noticed_ms else view.served_ms
+    if view.served_ms > ending.noticed_ms:
+        return ending.served_ms
+    return max(view.served_ms, ending.served_ms)
+
+
+def _find_earliest_outage(view: PastView) -> int:
+    """Return the earliest time at which commits stopped. They may outlast a member's failure."""
+    earliest_ms = _find_earliest_end(view)
+    return max(earliest_ms, view.ending.served_ms) if view.ending else earliest_ms
 
 
 def _decode_reason(data: bytes) -> StoreCondition:

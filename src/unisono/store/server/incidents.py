@@ -6,8 +6,8 @@ outage that it is in. Below that level, it has nothing but its own memory.
 
 import asyncio
 from collections import deque
-from dataclasses import dataclass, replace
-from typing import Final
+from dataclasses import dataclass
+from typing import Final, NamedTuple
 
 from msgspec import msgpack
 
@@ -40,7 +40,16 @@ class _Lapse:
     """When it began to wait for a commit, or else `noticed`."""
     noticed: float
     reason: Condition
+    served: float | None = None
+    """The time of the last entry that it had seen committed, if the log has one."""
     end: float | None = None
+
+
+class _Origin(NamedTuple):
+    """When the store's clock was at 0, as it stood at the start of a view."""
+
+    view_index: int
+    time: float
 
 
 class Incidents:
@@ -65,6 +74,7 @@ class Incidents:
         self._unreported: _Lapse | None = start
         """The first since this member last reported on a view."""
         self._exit_seen_at = self._started_at
+        self._origin: _Origin | None = None
         self._outages: deque[_Lapse] = deque(maxlen=REMEMBERED_MAX)
         self._primaries: deque[tuple[float, int, str]] = deque(maxlen=REMEMBERED_MAX)
         timekeeper.after_settling = self._report
@@ -81,13 +91,40 @@ class Incidents:
         elif self._lapse is None:
             self._lapse = self._begin_lapse(reasons[0])
             self._unreported = self._unreported or self._lapse
-        elif self._lapse.reason.code in _VAGUE:
-            self._lapse.reason = reasons[0]
+        else:
+            self._update_lapse(self._lapse, reasons[0])
+
+    def _update_lapse(self, lapse: _Lapse, reason: Condition) -> None:
+        if lapse.reason.code in _VAGUE:
+            lapse.reason = reason
+        # A new process has only its log. Once a view forms, that gains the writes that have waited.
+        if lapse.earliest is None and self._driver.is_blocked:
+            lapse.served = self._find_last_service()
 
     def _begin_lapse(self, reason: Condition) -> _Lapse:
         now = self._now()
         earliest = max(now - self._detection_seconds, self._exit_seen_at)
-        return _Lapse(earliest, self._driver.commit_latency.started_at or now, now, reason)
+        stalled = self._driver.commit_latency.started_at or now
+        return _Lapse(earliest, stalled, now, reason, self._find_last_service())
+
+    def _find_last_service(self) -> float | None:
+        history = self._catalog.downtime.record.history
+        if not history.views:
+            return None
+        return self._now() - max(0, self._read_clock_ms() - history.served_ms) / 1000
+
+    def _read_clock_ms(self) -> float:
+        """Return the store's time, without what it has lost in this view.
+
+        A member that executes a tick late lags behind the others until the next, which an idle
+        store never has.
+        """
+        if self._origin is None:
+            return self._timekeeper.estimate_ms()
+        steady_ms = 1000 * (self._now() - self._origin.time)
+        if not self._driver.is_synced:
+            return steady_ms
+        return max(steady_ms, self._timekeeper.estimate_ms())
 
     def _on_available(self) -> None:
         lapse = self._lapse
@@ -115,7 +152,12 @@ class Incidents:
         first, *later = [each for each in views if each.began_ms >= noticed_ms] or views[-1:]
         name = self._driver.core.settings.name
         is_witness = first is not views[0] and all(name not in x.joined for x in (first, *later))
-        ending = self._describe_ending(lapse) if is_witness else None
+        origin = _Origin(views[-1].index, self._now() - self._timekeeper.estimate_ms() / 1000)
+        lost_seconds = 0.0
+        if is_witness and self._origin and self._origin.view_index == views[-2 - len(later)].index:
+            lost_seconds = max(0, origin.time - self._origin.time)
+        self._origin = origin
+        ending = self._describe_ending(lapse, lost_seconds) if is_witness else None
         reports = [ViewReport(views[-1].index, primary, None if later else ending)]
         if later and ending:
             reports.append(ViewReport(first.index, first.primary, ending))
@@ -125,7 +167,7 @@ class Incidents:
         """Return a time of the event loop on the store's clock."""
         return round(self._timekeeper.estimate_ms() - 1000 * (self._now() - at))
 
-    def _describe_ending(self, lapse: _Lapse) -> ViewEnding:
+    def _describe_ending(self, lapse: _Lapse, lost_seconds: float) -> ViewEnding:
         reason = msgpack.encode(report(lapse.reason))
         if len(reason) > REASON_BYTES_MAX:
             reason = msgpack.encode(report(Condition(Code.SYNCING)))
@@ -135,6 +177,8 @@ class Incidents:
             stalled_ms=self._convert(lapse.stalled),
             noticed_ms=self._convert(lapse.noticed),
             reason=reason,
+            served_ms=0 if lapse.served is None else self._convert(lapse.served),
+            lost_ms=round(1000 * lost_seconds),
         )
 
     # -- the answer to a monitor -------------------------------------------------------------------
@@ -143,18 +187,14 @@ class Incidents:
         """Return the history, with the outage that this member is in."""
         record = self._catalog.downtime.record
         if record.history.views:
-            now_ms = self._timekeeper.estimate_ms()
+            now_ms = self._read_clock_ms()
             history = HistoryReader(record.history.views, now_ms, self._driver.names.show).read()
         else:
             history = self._recall()
         lapse = self._lapse
         if not (lapse and history.primaries) or self._now() - lapse.noticed < OUTAGE_SECONDS_MIN:
             return history
-        outage = self._summarize_lapse(lapse)
-        if lapse.earliest is None and history.is_agreed:  # it has restarted, but has its log
-            margin_ms = max(0, self._convert(lapse.noticed) - record.history.served_ms)
-            outage = replace(outage, margin_seconds=margin_ms / 1000)
-        return history._replace(outages=(*history.outages, outage))
+        return history._replace(outages=(*history.outages, self._summarize_lapse(lapse)))
 
     def _recall(self) -> StoreHistory:
         now = self._now()
@@ -166,10 +206,13 @@ class Incidents:
         return StoreHistory(outages, tuple(primaries), (), now - since, is_agreed=False)
 
     def _summarize_lapse(self, lapse: _Lapse) -> OutageSummary:
+        # A new process may have replayed more of its log since its status last changed.
+        served = self._find_last_service() if lapse.earliest is None else lapse.served
+        bounds = [each for each in (lapse.earliest, served) if each is not None]
         return OutageSummary(
             seconds_ago=self._now() - lapse.noticed,
             length_seconds=None if lapse.end is None else lapse.end - lapse.noticed,
             reason=report(lapse.reason),
-            margin_seconds=None if lapse.earliest is None else lapse.noticed - lapse.earliest,
+            margin_seconds=max(0, lapse.noticed - max(bounds)) if bounds else None,
             member=self._driver.names.show(self._driver.core.settings.name),
         )
