@@ -80,6 +80,10 @@ class ViewEnding(_Record, frozen=True):
     noticed_ms: int
     reason: bytes
     """An encoded `StoreCondition`."""
+    served_ms: int = 0
+    """The time of the last entry that it had seen committed by then."""
+    lost_ms: int = 0
+    """How far the store's clock has fallen behind in that view, since a late tick loses time."""
 
 
 class ViewReport(_Record, frozen=True, tag=63):

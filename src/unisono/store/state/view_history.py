@@ -95,7 +95,7 @@ class ViewHistory(Struct, array_like=True):
         """Execute a member's report, which may arrive in a later view."""
         for view in self.views:
             if view.index == report.view_index:
-                view.primary = report.primary
+                view.primary = report.primary or view.primary  # a late report may not know it
                 endings = [*filter(None, [view.ending, report.ending])]
                 view.ending = _combine(endings) if endings else None
 
