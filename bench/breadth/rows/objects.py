@@ -77,6 +77,7 @@ async def many_objects(lab: Lab, n: int) -> None:
         }.items():
             with lab.timed(step, n, "etcd"):
                 await in_batches(call)
+                await asyncio.sleep(1 if "TTL" in step else 0)  # as above
         with lab.timed("idle with locks and leases, per second", 3, "etcd"):
             await asyncio.sleep(3)
         for step, prefix in ("admin.objects, per object", b"d"), ("admin.locks, per lock", b"l"):
