@@ -7,6 +7,7 @@ may raise only after a change that leaves nothing by which to recognise a record
 
 import copy
 import dataclasses
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from itertools import count
 from random import Random
@@ -20,9 +21,11 @@ import pytest
 from tests.support.cases import fuzzed
 from unisono import UsageError
 from unisono.blocking import Dict, Queue
+from unisono.store.client.recent_reads import RECENT_READS
 from unisono.testing import Store
 
 KINDS = "dataclass", "slots", "attrs", "struct", "array", "pydantic", "typed dict"
+STRUCTS = "struct", "array"
 SLOTS = "field", "optional", "list", "tuple", "dict", "set"
 
 
@@ -54,6 +57,7 @@ class Schema:
                 "dict": dict[str, inner],
                 "set": frozenset[inner],
             }[self.slot]
+        self.has_structs = self.kind in STRUCTS or bool(self.inner and self.inner.has_structs)
         self.names = [*fields]
         self.type = self._define(fields)
 
@@ -66,7 +70,7 @@ class Schema:
             members = {name: attrs.field() for name in fields}
             body = {"__annotations__": fields}
             return attrs.make_class("R", members, class_body=body, frozen=self.is_hashable)
-        if self.kind in ("struct", "array"):
+        if self.kind in STRUCTS:
             is_array = self.kind == "array"
             return msgspec.defstruct("R", items, array_like=is_array, frozen=self.is_hashable)
         if self.kind == "pydantic":
@@ -153,7 +157,9 @@ class Run:
             changes["size"] = self.random.randrange(3)
         if chance() < 0.1:
             changes["name"] = self._name(self.unknown[schema.read(record, "name")])
-            self.may_raise = True
+            # Nothing sees the copy of a Struct, or of a record that has no unknown field itself.
+            is_seen = schema.kind not in STRUCTS and self.unknown[changes["name"]]
+            self.may_raise = self.may_raise or not is_seen
         if schema.inner and chance() < 0.8:
             changes["inner"] = self._edit_inner(schema, schema.read(record, "inner"))
         return schema.change(record, changes, in_place=chance() < 0.5)
@@ -187,6 +193,11 @@ def write_if_revision(cluster, typed, edit):
     return cluster.open("d", Dict).get("k")
 
 
+def write_to_other_key(cluster, typed, edit):
+    cluster.transact(lambda tx: tx.set(typed, "other", edit(tx.get(typed, "k"))))
+    return cluster.open("d", Dict).get("other")
+
+
 def write_deep_copy(cluster, typed, edit):
     return write_if_revision(cluster, typed, lambda value: edit(copy.deepcopy(value)))
 
@@ -207,7 +218,16 @@ def test_each_record_keeps_its_own_unknown_fields_or_the_write_raises(seed):
                 job = jobs.get(untyped_jobs.put(plain.get("k")))
                 return untyped_jobs.get(jobs.put(edit(job.value))).value
 
-            for write in write_in_transaction, write_if_revision, write_deep_copy, pass_on:
+            def pass_on_from_thread(_cluster, typed, edit, jobs=jobs):
+                with ThreadPoolExecutor(1) as other:
+                    value = other.submit(lambda: edit(typed.get("k"))).result()
+                RECENT_READS.sweep()
+                return untyped_jobs.get(jobs.put(value)).value
+
+            writes = [write_in_transaction, write_if_revision, write_deep_copy, pass_on]
+            if not schema.has_structs:
+                writes += write_to_other_key, pass_on_from_thread
+            for write in writes:
                 run = Run(random)
                 plain.set("k", stored := run.make_stored(schema))
                 commit = partial(write, cluster, typed)

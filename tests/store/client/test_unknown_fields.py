@@ -4,12 +4,16 @@ import asyncio
 import copy
 import dataclasses
 import gc
+import inspect
+import pickle
+import sys
+import weakref
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple, TypedDict
 
+import attrs
 import msgspec
 import pydantic
 import pytest
@@ -220,40 +224,50 @@ def test_jobs_pass_them_on(cluster):
         out.put(job.value)
         out.put(pay(job.value))
         cluster.open("out", Queue[Envelope]).put(Envelope(job.value))
-        with pytest.raises(UsageError, match="without a type"):
-            out.put(Order("bob", True, [Line("rice", 2)]))
+        out.put(Order("bob", True, [Line("rice", 2)]))
         cluster.open("out", Queue).put(dataclasses.asdict(Order("bob", True, [Line("rice", 2)])))
         cluster.transact(lambda tx: tx.put(out, pay(job.value)))
     _, typed = open_both(cluster, Order, ORDER)
     out.put(pay(typed.get("k")))
     fresh = {"customer": "bob", "is_paid": True, "lines": [{"sku": "rice", "count": 2}]}
     found = [job.value for job in cluster.open("out", Queue).jobs()]
-    assert found == [ORDER, PAID, {"order": ORDER}, fresh, PAID, PAID]
+    assert found == [ORDER, PAID, {"order": ORDER}, fresh, fresh, PAID, PAID]
 
 
-def test_a_job_that_may_be_a_copy_raises_only_while_the_original_is_there(cluster):
+class Tally(msgspec.Struct):
+    count: int
+
+
+def test_a_struct_that_may_be_a_copy_raises_only_while_the_original_is_there(cluster):
     stored = {"count": 1, "trace": "abc"}
-    _, typed = open_both(cluster, Visits, stored)
-    jobs = cluster.open("q", Queue[Visits])
+    _, typed = open_both(cluster, Tally, stored)
+    jobs = cluster.open("q", Queue[Tally])
     with pytest.raises(UsageError, match="'trace'"):
-        cluster.transact(lambda tx: tx.put(jobs, Visits(tx.get(typed, "k").count + 1)))
+        cluster.transact(lambda tx: tx.put(jobs, Tally(tx.get(typed, "k").count + 1)))
     held = typed.get("k")
     with pytest.raises(UsageError, match="'trace'"):
-        jobs.put(dataclasses.replace(held, count=2))
+        jobs.put(msgspec.structs.replace(held, count=2))
+    with pytest.raises(UsageError, match="'trace'"):
+        typed.set("other", msgspec.structs.replace(held, count=2), if_revision=0)
     del held
+    job = jobs.get(cluster.open("q", Queue).put(stored))
+    with pytest.raises(UsageError, match="'trace'"):
+        jobs.put(msgspec.structs.replace(job.value, count=2))
+    del job
+    gc.collect()
+    assert jobs.put(Tally(2))
+
+
+@pytest.mark.parametrize("kind", [Visits, Tally])
+def test_a_record_that_may_replace_a_deleted_one_raises(cluster, kind):
+    _, typed = open_both(cluster, kind, {"count": 1, "trace": "abc"})
 
     def move(tx):
-        tx.set(typed, "other", Visits(tx.get(typed, "k").count + 1))
+        tx.set(typed, "other", kind(tx.get(typed, "k").count + 1))
         tx.delete(typed, "k")
 
     with pytest.raises(UsageError, match="'trace'"):
         cluster.transact(move)
-    job = jobs.get(cluster.open("q", Queue).put(stored))
-    with pytest.raises(UsageError, match="'trace'"):
-        jobs.put(dataclasses.replace(job.value, count=2))
-    del job
-    gc.collect()
-    assert jobs.put(Visits(2))
 
 
 @dataclass
@@ -262,30 +276,225 @@ class Page:
     depth: int
 
 
+@dataclass(frozen=True, slots=True)
+class SlottedPage:
+    url: str
+    depth: int
+
+
+@attrs.define
+class AttrsPage:
+    url: str
+    depth: int
+
+
+class ModelPage(pydantic.BaseModel):
+    url: str
+    depth: int
+
+
+class DictPage(TypedDict):
+    url: str
+    depth: int
+
+
+class StructPage(msgspec.Struct):
+    url: str
+    depth: int
+
+
 PAGE = {"url": "/home", "depth": 1, "tenant": "shop"}
+NEXT = {"url": "/next", "depth": 2}
+
+
+def assign(page):
+    for name, value in NEXT.items():
+        object.__setattr__(page, name, value)
+    return page
 
 
 def follow(page):
-    return dataclasses.replace(page, url="/next", depth=2)
+    return msgspec.structs.replace(page, **NEXT)
 
 
-def test_a_copy_that_changes_every_field_raises(cluster):
-    _, typed = open_both(cluster, Page, PAGE)
-    jobs = cluster.open("q", Queue[Page])
+COPIES = {
+    "replace": (Page, lambda x: dataclasses.replace(x, **NEXT)),
+    "twice": (Page, lambda x: dataclasses.replace(dataclasses.replace(x, url="/next"), depth=2)),
+    "copy": (Page, lambda x: assign(copy.copy(x))),
+    "slots": (SlottedPage, lambda x: dataclasses.replace(x, **NEXT)),
+    "deepcopy": (SlottedPage, lambda x: assign(copy.deepcopy(x))),
+    "evolve": (AttrsPage, lambda x: attrs.evolve(x, **NEXT)),
+    "model_copy": (ModelPage, lambda x: x.model_copy(update=NEXT)),
+    "deep model_copy": (ModelPage, lambda x: x.model_copy(update=NEXT, deep=True)),
+    "union": (DictPage, lambda x: x | NEXT),
+    "unpacking": (DictPage, lambda x: {**x, **NEXT}),
+    "deep dict": (DictPage, lambda x: copy.deepcopy(x) | NEXT),
+}
+"""Each changes every field, so the copy has no object in common with its original."""
+if sys.version_info >= (3, 13):
+    COPIES["copy.replace"] = Page, lambda x: copy.replace(x, **NEXT)
+WAYS = "dropped", "other thread", "other key", "created", "moved", "handler", "handler's key"
 
-    def move(tx):
-        tx.set(typed, "other", follow(tx.get(typed, "k")))
-        tx.delete(typed, "k")
 
-    for function in move, lambda tx: tx.put(jobs, follow(tx.get(typed, "k"))):
+def write_derived(cluster, kind, derive, way):
+    """Read `PAGE`, write what `derive` makes of it somewhere else, and return what is stored."""
+    plain, typed = open_both(cluster, kind, PAGE)
+    jobs = cluster.open("q", Queue[kind])
+    untyped_jobs = cluster.open("q", Queue)
+    plain.delete("other")
+    untyped_jobs.purge()
+    if way == "dropped":
+        value = derive(typed.get("k"))
+        RECENT_READS.sweep()
+        jobs.put(value)
+    elif way == "other thread":
+        with ThreadPoolExecutor(1) as other:
+            held = other.submit(typed.get, "k").result()
+        jobs.put(derive(held))
+    elif way == "created":
+        held = typed.get("k")
+        typed.set("other", derive(held), if_revision=0)
+    elif way in ("other key", "moved"):
+        with cluster.transaction() as tx:
+            tx.set(typed, "other", derive(tx.get(typed, "k")))
+            if way == "moved":
+                tx.delete(typed, "k")
+    else:
+        cluster.open("in", Queue).put(PAGE)
+        with cluster.open("in", Queue[kind]).reserve() as job:
+            if way == "handler":
+                jobs.put(derive(job.value))
+            else:
+                cluster.transact(lambda tx: tx.set(typed, "other", derive(job.value)))
+    return plain.get("other") or next(iter(untyped_jobs.jobs())).value
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_a_copy_without_a_shared_object_keeps_them(cluster, way):
+    for name, (kind, derive) in COPIES.items():
+        assert write_derived(cluster, kind, derive, way) == PAGE | NEXT, name
+
+
+@pytest.mark.parametrize("way", [each for each in WAYS if each != "moved"])
+def test_a_new_record_beside_one_that_has_them_neither_raises_nor_gets_them(cluster, way):
+    for kind in Page, SlottedPage, AttrsPage, ModelPage, DictPage:
+        assert write_derived(cluster, kind, lambda _, kind=kind: kind(**NEXT), way) == NEXT, kind
+
+
+def test_an_equal_record_under_another_key_gets_none(cluster):
+    plain, typed = open_both(cluster, Visits, {"count": 1, "is_banned": True})
+    with cluster.transaction() as tx:
+        assert tx.get(typed, "k") == Visits(1)
+        tx.set(typed, "other", Visits(1))
+    assert plain.get("other") == {"count": 1}
+
+
+UNSEEN = pytest.mark.xfail(
+    strict=True, raises=AssertionError, reason="a Struct's copy cannot be told from a new one"
+)
+
+
+@pytest.mark.parametrize(
+    "way", [pytest.param(x, marks=UNSEEN if x in WAYS[:2] else ()) for x in WAYS]
+)
+def test_a_copy_of_a_struct_keeps_them_or_raises(cluster, way):
+    try:
+        written = write_derived(cluster, StructPage, follow, way)
+    except UsageError as error:
+        written = str(error)
+    assert "tenant" in written
+
+
+def test_copying_a_struct_leaves_no_more_trace_than_creating_one():
+    """No rule can keep the fields in the first program, and let the second write without them."""
+
+    def observe(derive):
+        page = StructPage("/home", 1)
+        calls = []
+        counts = [*map(sys.getrefcount, (page, page.url))]
+        sys.setprofile(lambda frame, event, _: event == "call" and calls.append(frame.f_code))
+        try:
+            result = derive(page)
+        finally:
+            sys.setprofile(None)
+        assert calls == [derive.__code__], "no Python code has run that could take note"
+        assert [*map(sys.getrefcount, (page, page.url))] == counts
+        return type(result), [*map(id, gc.get_referents(result))], page
+
+    assert observe(follow) == observe(lambda _: StructPage(**NEXT))
+
+
+def test_a_class_whose_copies_are_watched_behaves_as_before(cluster):
+    created = []
+
+    @dataclass
+    class Counted:
+        url: str
+        depth: int = 0
+
+        def __new__(cls, *arguments, **options):
+            created.append((arguments, options))
+            return super().__new__(cls)
+
+    @dataclass
+    class Child(Page):
+        size: int = 0
+
+    for kind in Counted, Child, SlottedPage, AttrsPage, ModelPage:
+        signature = inspect.signature(kind)
+        _, typed = open_both(cluster, kind, PAGE)
+        page = typed.get("k")
+        assert type(page) is kind and page == kind(url="/home", depth=1) == copy.copy(page)
+        assert inspect.signature(kind) == signature
+        with pytest.raises((TypeError, pydantic.ValidationError), match="url"):
+            kind()
+    assert ((), {"url": "/home", "depth": 1}) in created
+    page = open_both(cluster, Page, PAGE)[1].get("k")
+    assert pickle.loads(pickle.dumps(page)) == page  # noqa: S301  # it is our own
+    assert vars(page) == {"url": "/home", "depth": 1}
+
+
+def test_a_class_whose_copies_cannot_be_watched_raises(cluster):
+    class Sealed(type):
+        def __setattr__(cls, name, value):
+            if name == "__new__":
+                raise AttributeError(name)
+            super().__setattr__(name, value)
+
+    class Called(type):
+        def __call__(cls, *arguments, **options):
+            return super().__call__(*arguments, **options)
+
+    for meta in Sealed, Called:
+        kind = dataclass(meta("Page", (), {"__annotations__": {"url": str, "depth": int}}))
         with pytest.raises(UsageError, match="'tenant'"):
-            cluster.transact(function)
-    cluster.open("q", Queue).put(PAGE)
-    with jobs.reserve() as job:
-        with pytest.raises(UsageError, match="'tenant'"):
-            jobs.put(follow(job.value))
-        with pytest.raises(UsageError, match="'tenant'"):
-            cluster.transact(lambda tx: tx.set(typed, "other", follow(job.value)))
+            write_derived(cluster, kind, lambda x: dataclasses.replace(x, **NEXT), "other key")
+
+
+def test_a_typed_dict_that_has_lost_a_key_raises(cluster):
+    class Link(TypedDict, total=False):
+        url: str
+        depth: int
+
+    def shorten(link):
+        return {name: NEXT[name] for name in link if name != "depth"}
+
+    with pytest.raises(UsageError, match="'tenant'"):
+        write_derived(cluster, Link, shorten, "dropped")
+
+
+def test_copies_are_forgotten_once_the_program_has_dropped_them(cluster):
+    page = open_both(cluster, Page, PAGE)[1].get("k")
+    kept = dataclasses.replace(page, **NEXT)
+    dropped = [weakref.ref(dataclasses.replace(page, **NEXT)) for _ in range(5_000)]
+    assert sum(each() is not None for each in dropped) < 1_000
+    del page
+    RECENT_READS.sweep()
+    assert not any(each() for each in dropped) and RECENT_READS.find_original(kept)
+    last = weakref.ref(kept)
+    del kept
+    RECENT_READS.sweep()
+    assert last() is None
 
 
 def test_a_typed_dict_with_other_fields_is_no_copy(cluster):
@@ -303,44 +512,28 @@ def test_a_typed_dict_with_other_fields_is_no_copy(cluster):
 
 
 def test_what_another_thread_holds_does_not_concern_a_new_job(cluster):
-    _, typed = open_both(cluster, Page, PAGE)
+    _, typed = open_both(cluster, StructPage, PAGE)
     untyped = cluster.open("q", Queue)
     with ThreadPoolExecutor(1) as other:
         held = other.submit(typed.get, "k").result()
-    job = cluster.open("q", Queue[Page]).put(Page("/home", held.depth))
+    job = cluster.open("q", Queue[StructPage]).put(StructPage("/home", held.depth))
     assert untyped.get(job).value == {"url": "/home", "depth": 1}
 
 
 async def test_only_the_task_that_has_read_a_value_may_have_copied_it(store):
     async with store.connect(timeout=60) as cluster:
         await (await cluster.open("d", unisono.Dict)).set("k", PAGE)
-        typed = await cluster.open("d", unisono.Dict[str, Page])
-        jobs = await cluster.open("q", unisono.Queue[Page])
+        typed = await cluster.open("d", unisono.Dict[str, StructPage])
+        jobs = await cluster.open("q", unisono.Queue[StructPage])
 
         async def read():
             return await typed.get("k")
 
         held = await asyncio.create_task(read())
-        assert await jobs.put(Page("/new", held.depth))
+        assert await jobs.put(StructPage("/new", held.depth))
         own = await typed.get("k")
-        with pytest.raises(UsageError, match="'tenant'"):
+        with pytest.raises(UsageError, match=r"'tenant'.* without a type"):
             await jobs.put(follow(own))
-
-
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="nothing links it to its original")
-@pytest.mark.parametrize("way", ["dropped", "other thread", "other key"])
-def test_a_copy_without_a_shared_object_keeps_them_or_raises(cluster, way):
-    plain, typed = open_both(cluster, Page, PAGE)
-    jobs = cluster.open("q", Queue[Page])
-    with suppress(UsageError), ThreadPoolExecutor(1) as other:
-        if way == "other key":
-            cluster.transact(lambda tx: tx.set(typed, "other", follow(tx.get(typed, "k"))))
-            written = plain.get("other")
-        else:
-            held = other.submit(typed.get, "k").result() if way == "other thread" else None
-            job = jobs.put(follow(held or typed.get("k")))
-            written = cluster.open("q", Queue).get(job).value
-        assert "tenant" in written
 
 
 def test_copies_outlive_their_originals_and_nothing_else_stays(cluster):

@@ -2,7 +2,7 @@
 
 An instance has no room for such fields, and most kinds of record allow no weak reference. This
 table therefore holds the values, and sees from their reference counts when nobody else does. A copy
-keeps its original in the table through the `Part.anchors` that they share.
+keeps its original in the table, if `copies` has seen it or the two share `Part.anchors`.
 
 It needs no lock: each change is one operation on a dict, and only its totals may drift until the
 next sweep.
@@ -11,14 +11,16 @@ next sweep.
 from contextvars import Context, ContextVar
 from operator import gt
 from sys import getrefcount
-from typing import Final
+from typing import Final, NamedTuple
 
 from unisono._base.limits import KIB, MIB
+from unisono.store.client.copies import mark_keys, watch_class
 from unisono.store.wire.value_parts import Part, is_distinct
 
 REMEMBERED_BYTES_MAX: Final = 256 * MIB
 """The approximate memory of the table, beyond which it forgets the oldest values."""
 _PART_BYTES: Final = KIB
+_COPY_BYTES: Final = 256
 _SWEEP_BYTES_MIN: Final = 64 * KIB
 _OWN_READS_MAX: Final = 16
 
@@ -26,25 +28,54 @@ _OWN_READS_MAX: Final = 16
 class RememberedValue:
     """A value with unknown fields. Create it while only `root` refers to the value."""
 
-    __slots__ = ("_counts", "_objects", "parts", "root", "size_bytes")
+    __slots__ = ("_counts", "_objects", "_read_bytes", "copies", "marks", "parts", "root")
 
     def __init__(self, root: Part, stored_bytes: int) -> None:
         self.root = root
         self.parts = [part for part in root.walk() if is_distinct(part.value)]
-        self.size_bytes = 2 * stored_bytes + _PART_BYTES * len(self.parts)
+        self.copies: dict[int, object] = {}
+        """The instances that were made as copies of its records, by their IDs."""
+        self.marks = [
+            (key, part)
+            for part in self.parts
+            if part.unknown and type(part.value) is dict
+            for key in mark_keys(part.value)
+        ]
+        """The keys by which the copies of each `TypedDict` are recognised."""
+        self._read_bytes = 2 * stored_bytes + _PART_BYTES * len(self.parts)
         self._objects = [part.value for part in self.parts]
         self._objects += [each for part in self.parts for each in part.anchors.values()]
+        self._objects += [key for key, _ in self.marks]
         self._counts = [*map(getrefcount, self._objects)]
 
     @property
+    def size_bytes(self) -> int:
+        """The approximate memory that the table needs for it."""
+        return self._read_bytes + _COPY_BYTES * len(self.copies)
+
+    @property
     def is_used(self) -> bool:
-        """Whether the program refers to the value, or to anything in it."""
-        return any(map(gt, map(getrefcount, self._objects), self._counts))
+        """Whether the program refers to the value, to anything in it, or to a copy."""
+        return any(map(gt, map(getrefcount, self._objects), self._counts)) or bool(self.copies)
 
     @property
     def is_held(self) -> bool:
         """Whether the program refers to the value itself."""
         return next(map(getrefcount, self._objects)) > self._counts[0]
+
+    def list_unused_copies(self) -> list[object]:
+        """Return the copies to which only this object refers."""
+        probe = object()  # its variable stands for the entry in `copies`
+        copies = [probe, *self.copies.values()]
+        unused, *counts = map(getrefcount, copies)
+        return [each for each, count in zip(copies[1:], counts, strict=True) if count <= unused]
+
+
+class _Source(NamedTuple):
+    """A record that was read, and the value that it is part of."""
+
+    part: Part
+    read: RememberedValue
 
 
 _OWN_READS: Final[ContextVar[tuple[RememberedValue, ...]]] = ContextVar("own reads", default=())
@@ -68,6 +99,8 @@ class RecentReads:
         self._parts: dict[int, Part] = {}
         self._owners: dict[int, Part] = {}
         """The record that has each anchor."""
+        self._sources: dict[int, _Source] = {}
+        """The origin of each record with unknown fields, of each copy of one, and of each mark."""
         self._bytes_until_sweep = _SWEEP_BYTES_MIN
 
     def add(self, read: RememberedValue, *, is_job: bool) -> None:
@@ -76,10 +109,21 @@ class RecentReads:
         for part in read.parts:
             self._parts[id(part.value)] = part
             self._owners.update(dict.fromkeys(map(id, part.anchors.values()), part))
+            if part.unknown:
+                self._sources[id(part.value)] = _Source(part, read)
+                watch_class(type(part.value), self._note_copy)
+        self._sources.update((id(key), _Source(part, read)) for key, part in read.marks)
         self.reads[read] = None
         self._by_root[id(read.root.value)] = read
         if not is_job:  # a consumer decodes a whole batch before it runs the first handler
             _OWN_READS.set((*_OWN_READS.get(), read)[-_OWN_READS_MAX:])
+
+    def _note_copy(self, original: object, copy: object) -> None:
+        source = self._sources.get(id(original))
+        if source and id(copy) not in self._sources:  # a class may hand out an instance again
+            source.read.copies[id(copy)] = copy
+            self._sources[id(copy)] = source
+            self.charge(0)
 
     def note_job(self, value: object) -> None:
         """Record that this thread or task now works on the value of a job."""
@@ -96,6 +140,11 @@ class RecentReads:
         """Return the part that is this very object."""
         return self._parts.get(id(value))
 
+    def find_original(self, copy: object) -> Part | None:
+        """Return the record with unknown fields from which an object was seen to be copied."""
+        signs = copy if type(copy) is dict else [copy]
+        return next((x.part for x in map(self._sources.get, map(id, signs)) if x), None)
+
     def list_relatives(self, copy: Part) -> list[Part]:
         """Return the records of the same class that share an anchor with a record."""
         found: dict[Part, None] = {}
@@ -106,12 +155,10 @@ class RecentReads:
         # All `TypedDict`s have one class.
         return [each for each in found if each.digests.keys() <= copy.digests.keys()]
 
-    def list_held(self, *, only_jobs: bool = False) -> list[Part]:
+    def list_held(self) -> list[Part]:
         """Return the latest values that this thread or task has read, and that are still held."""
-        own = [_OWN_JOB.get()]
-        if not only_jobs:
-            own += _OWN_READS.get()
-            own += [each for call in _OWN_CALLS.get() for each in call.get(_OWN_READS, ())]
+        own = [_OWN_JOB.get(), *_OWN_READS.get()]
+        own += [each for call in _OWN_CALLS.get() for each in call.get(_OWN_READS, ())]
         return [each.root for each in own if each and each in self.reads and each.is_held]
 
     def charge(self, size_bytes: int) -> None:
@@ -124,17 +171,27 @@ class RecentReads:
         """Forget the values that are no longer used."""
         kept_bytes = 0
         for read in reversed([*self.reads]):
+            self._forget_copies(read, read.list_unused_copies())
             if kept_bytes + read.size_bytes <= REMEMBERED_BYTES_MAX and read.is_used:
                 kept_bytes += read.size_bytes
             else:
                 self._forget(read)
         self._bytes_until_sweep = max(kept_bytes // 4, _SWEEP_BYTES_MIN)
 
+    def _forget_copies(self, read: RememberedValue, copies: list[object]) -> None:
+        for each in copies:
+            self._sources.pop(id(each), None)
+            read.copies.pop(id(each), None)
+
     def _forget(self, read: RememberedValue) -> None:
         self.reads.pop(read, None)
         self._by_root.pop(id(read.root.value), None)
+        self._forget_copies(read, [*read.copies.values()])
+        for key, _ in read.marks:
+            self._sources.pop(id(key), None)
         for part in read.parts:
             self._parts.pop(id(part.value), None)
+            self._sources.pop(id(part.value), None)
             for each in part.anchors.values():
                 self._owners.pop(id(each), None)
 

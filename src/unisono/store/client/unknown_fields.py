@@ -4,13 +4,13 @@ Protocol Buffers keeps such fields inside the message. Our values are the progra
 each record that is written has to be matched with its *origin*, the record that was read. In order:
 
 1. It is the very object that was read.
-2. It shares `Part.anchors` with it, and so is a copy.
+2. It is a copy: `copies` has seen it being made, or it shares `Part.anchors` with it.
 3. It has its place: under the same key, and in the same field of a record that has been matched.
 4. It is an equal element of the same list or set.
 
 A record without an origin is new. But if it could just as well be a copy of one whose unknown
 fields would then be lost, the write raises. So does one with two possible origins that disagree.
-A copy may change every field, so any new job may be a copy of what its thread or task has read.
+That includes a record whose copies cannot be seen, while the writer has one of its class at hand.
 """
 
 from collections import Counter, defaultdict
@@ -18,6 +18,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from unisono._base.errors import UsageError
+from unisono.store.client.copies import are_copies_seen
 from unisono.store.client.recent_reads import RECENT_READS, RememberedValue
 from unisono.store.wire.plain_values import ATOMS, encode_value
 from unisono.store.wire.value_parts import Part, describe, has_unknown_fields
@@ -63,7 +64,9 @@ class Draft:
         self.same: dict[Part, Part] = {}
         self.relatives: dict[Part, list[Part]] = {}
         self.exact_copies: set[Part] = set()
-        """The records that have all the anchors of their only relative."""
+        """The records that are known to be copies, or have all the anchors of their relative."""
+        self.excerpts: dict[Part, Part] = {}
+        """The dicts that have taken only some of the keys of a `TypedDict`."""
         if RECENT_READS.reads and type(value) not in ATOMS:
             written = describe(value, flatten(value))
             if written and any(map(_has_origin, written.walk())):
@@ -74,17 +77,15 @@ class Draft:
     @property
     def has_origins(self) -> bool:
         """Whether any part comes from a value with unknown fields."""
-        return bool(self.same or self.relatives)
+        return bool(self.same or self.relatives or self.excerpts)
 
     def _link(self, part: Part | None, written: Part | None) -> None:
         if part is None or written is None:
             return
         if same := RECENT_READS.find(written.value):
             self.same[part] = same
-        elif relatives := RECENT_READS.list_relatives(written):
-            self.relatives[part] = relatives
-            if all(written.anchors.get(x) is y for x, y in relatives[0].anchors.items()):
-                self.exact_copies.add(part)
+        else:
+            self._link_copy(part, written)
         if part.is_record or len(part.children) == 1 == len(written.children):
             for name, child in part.children.items():
                 self._link(child, written.children.get(name))
@@ -94,19 +95,42 @@ class Draft:
             for child, other in zip(children, equals.get(digest, ()), strict=False):
                 self._link(child, other)
 
-    def complete(self, stored: Part | None, scope: Sequence[Part] = (), *, is_job: bool) -> bytes:
+    def _link_copy(self, part: Part, written: Part) -> None:
+        original = RECENT_READS.find_original(written.value)
+        relatives = RECENT_READS.list_relatives(written)
+        if original and original.digests.keys() <= written.digests.keys():
+            # `a | b` has the keys of one record, and may be meant as a copy of the other.
+            others = relatives if type(written.value) is dict else []
+            self.relatives[part] = [original, *others]
+            self.exact_copies.add(part)
+        elif relatives:
+            self.relatives[part] = relatives
+            if all(written.anchors.get(x) is y for x, y in relatives[0].anchors.items()):
+                self.exact_copies.add(part)
+        elif original:
+            self.excerpts[part] = original
+
+    def complete(
+        self,
+        stored: Part | None,
+        scope: Sequence[Part] = (),
+        deleted: Sequence[Part] = (),
+        *,
+        is_job: bool,
+    ) -> bytes:
         """Return the encoded value with the unknown fields. Raises UsageError.
 
         Args:
             stored: The value that it replaces, if the write requires that one.
-            scope: Other values of which it may be a copy, even if it shares no anchor with them.
+            scope: The values that the writer has at hand, of which it may be an unseen copy.
+            deleted: Those of them that are deleted in the same step, and so may have moved here.
             is_job: Whether it is put into a queue.
         """
         if not (self.has_origins or scope or (stored and stored.extras)):
             return self._data
         if (root := self._root or describe_stored(self._codec, self._data)) is None:
             return self._data
-        origins = _Matcher(self, stored, scope, is_job=is_job).run(root)
+        origins = _Matcher(self, stored, scope, deleted, is_job=is_job).run(root)
         if not any(origin.unknown for origin in origins.values()):
             return self._data
         _add_unknown(root, plain := decode_value(self._data), origins)
@@ -120,7 +144,8 @@ class Draft:
 
 
 def _has_origin(part: Part) -> bool:
-    return bool(RECENT_READS.find(part.value) or RECENT_READS.list_relatives(part))
+    origin = RECENT_READS.find(part.value) or RECENT_READS.find_original(part.value)
+    return bool(origin or RECENT_READS.list_relatives(part))
 
 
 def _group_by_digest(parts: Iterable[Part]) -> dict[int, list[Part]]:
@@ -157,13 +182,23 @@ class _Matcher:
     """Finds the origin of each part of a draft."""
 
     def __init__(
-        self, draft: Draft, stored: Part | None, scope: Sequence[Part], *, is_job: bool
+        self,
+        draft: Draft,
+        stored: Part | None,
+        scope: Sequence[Part],
+        deleted: Sequence[Part],
+        *,
+        is_job: bool,
     ) -> None:
         self._draft = draft
         self._stored = stored
         self._is_job = is_job
-        self._scope = [part for root in scope for part in root.walk() if part.extras]
-        self._lookalikes = _group_by_digest(self._scope)
+        at_hand = [part for root in scope for part in root.walk() if part.extras]
+        moved = [part for root in deleted for part in root.walk() if part.extras]
+        # The record of another key may be equal by chance, as the settings of two users are.
+        self._lookalikes = _group_by_digest(at_hand if is_job else moved)
+        self._suspects = [*moved, *(x for x in at_hand if not are_copies_seen(x.value))]
+        """The parts for which any stranger of their class may stand."""
         self._origins: dict[Part, Part] = {}
         self._strangers: list[Part] = []
         """The records without an origin."""
@@ -267,10 +302,12 @@ class _Matcher:
         if not self._strangers:
             return
         orphans = [x for x in self._at_stake.values() if x.unknown and not self._is_taken(x)]
-        others = [x for x in self._scope if x.unknown and not self._claims[x.fingerprint]]
+        others = [x for x in self._suspects if x.unknown and not self._claims[x.fingerprint]]
         by_shape = {(type(x.value), frozenset(x.digests)): x for x in others}
         by_field = {(type(x.value), name): x for x in orphans for name in x.digests}
         for stranger in self._strangers:
+            if original := self._draft.excerpts.get(stranger):
+                raise _describe_doubt(original)
             for name in stranger.digests:
                 if orphan := by_field.get((type(stranger.value), name)):
                     raise _describe_doubt(orphan)

@@ -59,7 +59,9 @@ def write_back(
         if _needs_stored(items, key, required.get(key), draft):
             waiting[key] = draft
         else:
-            puts[key] = draft.complete(None, is_job=False)
+            is_creation = required.get(key) == 0 and items._values.has_records
+            scope = RECENT_READS.list_held() if is_creation and RECENT_READS.reads else ()
+            puts[key] = draft.complete(None, scope, is_job=False)
     return _fetch_and_send(items, required, waiting, puts, send) if waiting else send()
 
 
@@ -157,18 +159,18 @@ class WriteBacks:
 
     def finish(self, buffers: Mapping[bytes, KeyBuffer]) -> None:
         """Complete the puts of the keys that have not been read. Raises UsageError."""
-        # What it has read and deleted, or the value of a job, may have moved to one of those keys.
-        moved = [
+        deleted = [
             seen.parts
             for (name, key), seen in self._seen.items()
             if seen.parts and key in buffers[name.encode()].changes.deletes
         ]
-        moved += RECENT_READS.list_held(only_jobs=True)
+        scope = [*self._scope, *RECENT_READS.list_held()] if RECENT_READS.reads else self._scope
         for (_, key), (items, changes, draft, data) in self._blind.items():
             if changes.puts.get(key) is not data:  # it has been deleted or incremented since
                 continue
             if _needs_stored(items, key, revision := changes.required.get(key, 0), draft):
                 _fetch_and_complete(items, key, revision, draft, changes.puts)
+            elif items._values.has_records:
+                changes.puts[key] = draft.complete(None, scope, deleted, is_job=False)
             else:
-                scope = moved if items._values.has_records else ()
-                changes.puts[key] = draft.complete(None, scope, is_job=False)
+                changes.puts[key] = draft.complete(None, is_job=False)
