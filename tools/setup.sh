@@ -22,7 +22,7 @@ daemons=(pacemaker pacemaker-cli-utils pcs crmsh corosync corosync-notifyd coros
   libcfg-dev libcmap-dev libcpg-dev libquorum-dev libsam-dev libqb-dev libqb-tools gcc libc6-dev
   tcpdump iproute2 nftables procps util-linux
   fence-virt fence-virtd libvirt-clients libvirt-daemon libvirt-daemon-driver-qemu libvirt-dev pkg-config
-  python3-dev python3.11-doc qemu-system-x86 fence-agents ipmitool openipmi redis-server uwsgi-core uwsgi-plugin-python3
+  python3-dev qemu-system-x86 fence-agents ipmitool openipmi redis-server uwsgi-core uwsgi-plugin-python3
   iputils-ping psmisc ethtool e2fsprogs xfsprogs btrfs-progs sosreport)
 
 # pip would otherwise create a cache in the home directory.

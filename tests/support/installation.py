@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 ROOT: Final = Path(__file__).resolve().parents[2]
 PROJECT: Final = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 _SOURCES: Final = (
-    "*.md", "docs/**/*.md", "docs/**/*.inc", "examples/**/*", "packaging/**/*", "src/**/*.py",
+    "*.md", "docs/**/*.md", "examples/**/*", "packaging/**/*", "src/**/*.py",
 )  # fmt: skip
 _COMMAND: Final = re.compile(
     r"""(?<![\w/.-])
