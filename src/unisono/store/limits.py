@@ -157,7 +157,9 @@ JOB_INTERRUPTIONS_MAX: Final = 25
 JOB_PRIORITY_MAX: Final = 255
 """The highest priority, as in AMQP."""
 JOBS_PER_STEP_MAX: Final = 256
-"""Number of jobs that one command reserves or purges, in a few milliseconds."""
+"""Number of jobs that one command reserves or ends one by one, in a few milliseconds."""
+JOBS_PER_PURGE_MAX: Final = 1_024
+"""Number of jobs that one command deletes together, which takes about as long."""
 JOB_BATCH_SECONDS_MAX: Final = 0.1
 """How long `consume` keeps a prefetched job that has not begun, or a finished one to itself."""
 QUEUES_PER_WAIT_MAX: Final = 100

@@ -417,7 +417,7 @@ class Queue(Generic[V]):
     def purge(self, *, failed: bool = False) -> int:
         """Delete the jobs that are `waiting`, and return their number.
 
-        This takes one write for every 256 jobs, and spares the jobs that are put in the meantime.
+        This takes one write for up to 1,024 jobs, and spares those that are put in the meantime.
 
         Args:
             failed: Whether to delete the dead letters instead.
