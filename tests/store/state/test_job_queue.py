@@ -3,12 +3,14 @@
 from itertools import takewhile
 from random import Random
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 from tests.mutants.mutant import Mutant
 from tests.store.state.queue_model import WAITING, QueueModel
 from tests.support.cases import fuzzed
+from unisono._base.errors import UsageError
 from unisono.replication.levels import LEVELS
 from unisono.store import limits
 from unisono.store.state import (
@@ -24,6 +26,7 @@ from unisono.store.state.job_indexes import OVERDUE_JOBS_MAX, JobCounts, JobInde
 from unisono.store.state.job_origins import JobOrigins
 from unisono.store.state.job_queue import QueueState
 from unisono.store.state.job_rows import Row
+from unisono.store.state.job_table import JobTable
 from unisono.store.state.leases import LeaseTable
 from unisono.store.state.operations import Tick
 from unisono.store.state.queue_index import QueueIndex
@@ -230,6 +233,7 @@ BUGS = {
     "retry ignores the key": (QueueState, "retry", "if job in self._keys", "if False"),
     "retried job holds no key": (QueueState, "_move_key", "elif old_state == FAILED", "elif False"),
     "purge takes later jobs": (QueueState, "purge", "last.__ge__", "bool"),
+    "purged job holds its key": (QueueState, "_delete_keys", "delete_many(unshared)", "get(b'')"),
     "successor runs beside its job": (job_admission, "enqueue_with_key", "state=BLOCKED", ""),
     "running job is replaced": (
         job_admission,
@@ -363,10 +367,59 @@ def test_keys_count_against_the_limits_but_duplicates_do_not() -> None:
     assert error.startswith("UsageError('key too long")
 
 
-def test_batch_of_purges_takes_one_step() -> None:
+@pytest.mark.parametrize(("level", "step"), [(6, 256), (7, 1_024)])
+def test_batch_of_purges_takes_one_step(level: int, step: int) -> None:
+    replica = Replica(level)
+    replica.run(1, "put", *[(b"job", 0, 1, 0)] * 1_100)
+    assert replica.run(1, "purge", (False, None), (False, None)) == [[step, 1_100], [0, 1_100]]
+
+
+def fill_with_every_state(seed: int) -> Replica:
+    """Return a queue of several pages, with keys, timers, moved jobs and dead letters."""
+    random = Random(seed)
     replica = Replica()
-    replica.run(1, "put", *[(b"job", 0, 1, 0)] * 300)
-    assert replica.run(1, "purge", (False, None), (False, None)) == [[256, 300], [0, 300]]
+    for ticket in range(60):
+        options = random.choice((0, 0, 50)), random.randint(1, 2), 20, random.randrange(3)
+        replica.run(1, "put", *[(b"job", *options)] * random.randrange(1, 12))
+        replica.run(1, "put_with_key", (f"key {ticket}", b"job", 0, random.randint(1, 2), 20, 9))
+        replica.run(1, "reserve", (ticket, 100))
+        if ticket % 3 == 0:
+            replica.run(1, "replace", (f"key {ticket}", b"successor", *options))
+        elif ticket % 3 == 1:
+            replica.run(1, "fail", (ticket, b"error", False))
+        else:
+            replica.run(1, "release", (ticket, 0, b"", False))
+        if ticket == 30:
+            replica.advance(0)  # this starts the timers so far
+    assert all(replica.queue.indexes.counts)
+    return replica
+
+
+@pytest.mark.parametrize("has_failed", [False, True])
+@pytest.mark.parametrize("seed", fuzzed(range(2)))
+def test_jobs_are_purged_together_as_they_are_one_by_one(
+    seed: int, has_failed: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def describe(replica: Replica) -> tuple[object, ...]:
+        replica.queue.check_invariants()
+        return [*replica.queue.export()], replica.queue.summarize(), replica.queue.measure()
+
+    def delete_and_fail(queue: QueueState, jobs: list[int]) -> None:
+        JobTable.delete_many(queue, jobs)
+        raise UsageError("undo it")
+
+    monkeypatch.setattr(sorted_list, "BLOCK_ITEMS_MAX", 5)
+    together = fill_with_every_state(seed)
+    one_by_one = fill_with_every_state(seed)
+    with patch.object(QueueState, "delete_many", delete_and_fail):
+        assert together.run(1, "purge", (has_failed, None)) == ["UsageError('undo it')"]
+    assert describe(together) == describe(one_by_one)
+
+    ((count, _),) = together.run(1, "purge", (has_failed, None))
+    with patch.object(QueueState, "can_delete_many", False):
+        steps = [one_by_one.run(1, "purge", (has_failed, None))[0][0] for _ in range(3)]
+    assert count == sum(steps) > 0
+    assert describe(together) == describe(one_by_one)
 
 
 def test_each_connection_reserves_a_bounded_number_of_jobs(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from enum import IntEnum
 from functools import cache
 from hashlib import sha256
-from itertools import accumulate, chain, groupby, islice
+from itertools import accumulate, chain, islice
 from operator import itemgetter
 from typing import Final, NamedTuple, cast
 
@@ -37,7 +37,7 @@ from unisono.store.wire.plain_values import decode_unchecked, encode
 
 PART_COST: Final = 2 * MIB
 """The work for one part, as the number of bytes that take as long to hash: 5 to 10 ms."""
-_OBJECT_COST: Final = 16 * KIB
+_OBJECT_COST: Final = 8 * KIB
 _ROW_COST: Final = KIB
 _ENTRY_COST: Final = 32
 _LOCK_ROWS_PER_STEP: Final = 64
@@ -171,22 +171,32 @@ class _Hasher:
 
     def _add_head(self, head: ObjectRecord, stored: list[Fields]) -> None:
         layout = _describe_type(head.row.kind)
-        # An image from an older release lacks attributes, which it gains when it is unpacked.
-        parts = [defaults | each for defaults, each in zip(layout.defaults, stored, strict=True)]
-        if layout.history is not None:
-            parts[layout.history] = _trim_history(parts[layout.history], self._catalog.token_base)
+        parts: list[object] = []
+        for number, (defaults, own) in enumerate(zip(layout.defaults, stored, strict=True)):
+            # An image from an older release lacks attributes, which it gains when it is unpacked.
+            fields = defaults | own
+            if number == layout.history:
+                _trim_history(fields, self._catalog.token_base)
+            if len(fields) == len(defaults):
+                parts.append([*fields.values()])
+            else:  # the others are in the order in which they were set
+                parts.append(dict(sorted(fields.items())))
         row = replace(head.row, history_bytes=0, history_epoch=0)
-        self.add(msgpack.encode(replace(head, row=row, is_packable=False)), _OBJECT_COST)
-        record = encode([dict(sorted(each.items())) for each in parts])
-        self.add(record, len(record))
+        record = msgpack.encode(replace(head, row=row, is_packable=False)) + encode(parts)
+        self.add(record, _OBJECT_COST + len(record))
 
     def _add_records(self, head: ObjectRecord, records: Iterable[bytes]) -> None:
         """Hash the records of `Collection.snapshot`. A table's have a bound, and then columns."""
-        decoded = sorted(map(decode_unchecked, records), key=itemgetter(0, 1))
-        for label, rows in groupby(decoded, itemgetter(0, 1)):
+        contents: dict[Label, tuple[list[bytes], bytearray]] = {}
+        for part, name, page, *rest in map(decode_unchecked, records):
+            entries, cells = contents.setdefault((part, name), ([], bytearray()))
+            entries += page
+            cells += b"".join(rest[1:])
+        for label in sorted(contents):
             if not _is_history(head, label):
-                pages = ((entries, b"".join(rest[1:])) for _, _, entries, *rest in rows)
-                self._add_pages(label, map(self._charge, pages))
+                entries, cells = contents[label]
+                record = msgpack.encode((label, entries, cells))
+                self.add(record, _ENTRY_COST * len(entries) + len(record))
 
     def _read_table(self, label: Label, table: Table[object], low: bytes) -> bytes | None:
         """Hash the entries from `low` on, and return the head of the first that is left, if any."""
@@ -236,17 +246,18 @@ def _trim_header(record: bytes) -> bytes:
     return msgpack.encode(replace(header, history_growth=0, capacities=capacities))
 
 
-def _trim_history(fields: Fields, token_base: int) -> Fields:
-    """Return what numbers a `Dict`'s changes, as it is once the member has looked at the object."""
-    kept = {name: each for name, each in fields.items() if name not in _HISTORY_FIELDS}
+def _trim_history(fields: Fields, token_base: int) -> None:
+    """Keep what numbers a `Dict`'s changes, as it is once the member has looked at the object."""
+    for name in _HISTORY_FIELDS:
+        fields.pop(name, None)
     revision = fields["revision"]
     if isinstance(revision, int) and revision != fields.get("first_revision", FIRST_REVISION):
-        kept["revision"] = max(revision, token_base)
-    return kept
+        fields["revision"] = max(revision, token_base)
 
 
 class _ObjectLayout(NamedTuple):
     defaults: list[Fields]
+    """The attributes of each part of a new object that a digest covers, sorted by name."""
     history: int | None
     """The number of the part that is a `WatchHistory`."""
 
@@ -255,9 +266,13 @@ class _ObjectLayout(NamedTuple):
 def _describe_type(kind: str) -> _ObjectLayout:
     state: ObjectState = BUILTIN_TYPES[kind](LeaseTable([]), 0)
     histories = (number for number, each in enumerate(state.parts) if type(each) is WatchHistory)
-    return _ObjectLayout(state.list_fields(), next(histories, None))
+    history = next(histories, None)
+    defaults = [dict(sorted(each.items())) for each in state.list_fields()]
+    if history is not None:
+        _trim_history(defaults[history], token_base=0)
+    return _ObjectLayout(defaults, history)
 
 
 def _is_history(head: ObjectRecord, label: Label) -> bool:
     part, name = label
-    return part == _describe_type(head.row.kind).history and name in _HISTORY_FIELDS
+    return name in _HISTORY_FIELDS and part == _describe_type(head.row.kind).history

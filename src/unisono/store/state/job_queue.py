@@ -324,11 +324,16 @@ class QueueState(JobTable):
         lanes = chain.from_iterable(map(self.indexes.list_lanes, states))
         entries = chain.from_iterable(takewhile(last.__ge__, lane) for lane in lanes)
         found = map(self.indexes.find_job, entries)
-        jobs = [*islice(found, limits.JOBS_PER_STEP_MAX - self._context.keys_swept)]
+        is_bulk = self.can_delete_many
+        step = limits.JOBS_PER_PURGE_MAX if is_bulk else limits.JOBS_PER_STEP_MAX
+        jobs = [*islice(found, max(step - self._context.keys_swept, 0))]
         has_more = any(found)
         self._context.keys_swept += len(jobs)
-        for job in jobs:
-            self.move(job, self.read_row(job), None)
+        if is_bulk:
+            self.delete_many(jobs)
+        else:
+            for job in jobs:
+                self.move(job, self.read_row(job), None)
         return as_row((len(jobs), last if has_more else None))
 
     # -- exports and imports -----------------------------------------------------------------------

@@ -185,6 +185,16 @@ class JobTable(ObjectState):
             else:
                 self.indexes.add_many(state, priority, jobs)
 
+    def _unindex_rows(self, entries: list[bytes]) -> None:
+        """Undo `_index_rows`, for jobs that are not reserved."""
+        for (state, priority, place), run in groupby(entries, get_lane_and_place):
+            jobs = [*map(NumberTable.unpack, run)]
+            if any(place):
+                for job in jobs:
+                    self.indexes.remove(job, self.read_row(job))
+            else:
+                self.indexes.remove_many(state, priority, jobs)
+
     def _index_dead_keys(self, entries: list[bytes]) -> None:
         """Index the failed jobs in a page of `_keys`, which an image has after the rows."""
         for entry in entries:
@@ -355,6 +365,22 @@ class JobTable(ObjectState):
         elif old_state == FAILED:
             self._hold_key(job, KeyTable.unpack(packed_key))
 
+    def _delete_keys(self, jobs: list[int], states: list[int]) -> None:
+        """Act like `_move_key` for jobs that are being deleted, and that are not reserved."""
+        unshared = []
+        for job, state in zip(jobs, states, strict=True):
+            packed_key = self._keys.read(job)
+            if packed_key is None:
+                continue
+            if state == FAILED:
+                self._reindex(self.indexes.remove_dead, self.indexes.add_dead, packed_key, job)
+            elif state == BLOCKED:
+                self._free_key(job, KeyTable.unpack(packed_key))
+            else:  # only a reserved job has a successor
+                unshared.append(KeyTable.unpack(packed_key))
+        self._key_holders.delete_many(unshared)
+        self._keys.discard_many(sorted(jobs))
+
     # -- changes -----------------------------------------------------------------------------------
 
     def check_limits(self, count: int, size: int) -> None:
@@ -402,8 +428,8 @@ class JobTable(ObjectState):
     def move(self, job: int, old: Row, new: Row | None, timer_ms: int | None = None) -> None:
         """Take a job to another state, with a new timer or none. Without a new row, delete it.
 
-        This keeps the indexes, the lease and the key in step. Only reservations and their
-        acknowledgements bypass it, to handle many jobs at once.
+        This keeps the indexes, the lease and the key in step. Only reservations, their
+        acknowledgements and `delete_many` bypass it, to handle many jobs at once.
         """
         self._reindex(self.indexes.remove, self.indexes.add, job, old)
         if old.lease:
@@ -420,6 +446,27 @@ class JobTable(ObjectState):
             self._store(job, new)
         if job == self._retention_cursor:
             self._move_cursor(next(self._list_failed(job), 0))
+
+    @property
+    def can_delete_many(self) -> bool:
+        """Whether `delete_many` may be used.
+
+        It leaves other pages than `move`, so below level 7 the members' timers would run out in
+        different orders. Nor does it pass on the marks that continue the work on dead letters.
+        """
+        return self.is_at_level_7 and not self.indexes.superseded and not self._retention_cursor
+
+    def delete_many(self, jobs: list[int]) -> None:
+        """Delete jobs that are not reserved, and that are in the order of their lanes."""
+        entries = self._rows.read_entries(jobs)
+        if self._keys:
+            self._delete_keys(jobs, [each[NUMBER_BYTES + STATE_OFFSET] for each in entries])
+        self._reindex(self._unindex_rows, self._index_rows, entries)
+        ascending = sorted(jobs)  # a table removes adjacent keys in one step
+        self._items.delete_many(ascending)
+        self.timers.on_deleted(self._rows.delete_many(ascending))
+        if self._imported:
+            self._imported.discard_many(ascending)
 
     def count_failure(self) -> None:
         """Add one to `failures`."""

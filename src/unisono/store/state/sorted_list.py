@@ -64,14 +64,18 @@ class SortedList(Generic[Item]):
                 self.add(item)
 
     def remove_many(self, items: list[Item]) -> None:
-        """Remove items that are in the list, in one step if they are adjacent and ascending."""
-        if len(items) > 1:
-            block = self._blocks[bisect_left(self._bounds, items[0])]
-            start = bisect_left(block, items[0])
-            if block[start : start + len(items)] == items:
-                del block[start + 1 : start + len(items)]
-                items = items[:1]  # `remove` also drops the block if that empties it
-        for item in items:
+        """Remove items that are in the list, a block at a time while they are adjacent."""
+        done = 0
+        while done + 1 < len(items):
+            block = self._blocks[bisect_left(self._bounds, items[done])]
+            start = bisect_left(block, items[done])
+            run = block[start : start + len(items) - done]
+            if run != items[done : done + len(run)]:
+                break
+            del block[start + 1 : start + len(run)]
+            self.remove(items[done])  # this also drops the block if that empties it
+            done += len(run)
+        for item in items[done:]:
             self.remove(item)
 
     def starting_at(self, low: Item | tuple[()]) -> Iterator[Item]:

@@ -733,6 +733,11 @@ class NumberTable(Table[int]):
             for entry in self._pages[number].entries[start:end]
         ]
 
+    def read_entries(self, keys: list[int]) -> list[bytes]:
+        """Return the entries of keys that exist."""
+        runs = self._find_runs(keys)
+        return [*chain.from_iterable(self._pages[n].entries[start:end] for n, start, end in runs)]
+
     def replace_many(self, keys: list[int], values: list[bytes]) -> None:
         """Set the values of keys that exist."""
         entries = map(add, map(self.pack, keys), values)
