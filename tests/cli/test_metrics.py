@@ -20,7 +20,7 @@ from tests.cli.scrapes import (
 )
 from tests.cli.status_model import assert_output_matches_model
 from unisono import blocking
-from unisono._daemon.exposition import expose
+from unisono._daemon.exposition import PageCache, expose
 from unisono._daemon.metrics import Kind, find
 from unisono.store.metrics import FAMILIES, measure_down, measure_status
 
@@ -161,3 +161,12 @@ def test_special_characters_in_labels_round_trip() -> None:
         text = expose(measure_status(status), accept)[0].decode()
         assert read_values(text, parse)["unisono_log_lines_lost_total", name] == 3
     assert read_values(expose(measure_down())[0].decode()) == {("unisono_up",): 0.0}
+
+
+def test_page_is_encoded_again_only_for_other_metrics_or_another_format() -> None:
+    pages = PageCache()
+    up = measure_status({"daemon": {"log_lines_lost": {"file": 3}}})
+    for measured, accept in (up, ""), (up, OPENMETRICS), (measure_down(), OPENMETRICS):
+        page = pages.expose(measured, accept)
+        assert page == expose(measured, accept)
+        assert pages.expose([*measured], accept) is page

@@ -52,3 +52,21 @@ def expose(measured: Sequence[Measured], accept: str = "") -> tuple[bytes, str]:
     is_well_formed = all(_NUMBER.fullmatch(number.strip()) for number in _VERSIONS.findall(accept))
     encode, content_type = choose_encoder(accept if is_well_formed else "")
     return encode(_StaticCollector(measured)), content_type
+
+
+class PageCache:
+    """The page that was encoded last, for the scrapes that share a measurement.
+
+    If each of a burst of scrapes encoded its own, the last could miss its deadline on a busy host.
+    """
+
+    def __init__(self) -> None:
+        self._request: tuple[Sequence[Measured], str] | None = None
+        self._page = b"", ""
+
+    def expose(self, measured: Sequence[Measured], accept: str) -> tuple[bytes, str]:
+        """Return what the function `expose` would. The caller must not change `measured` later."""
+        if (measured, accept) != self._request:
+            self._page = expose(measured, accept)
+            self._request = measured, accept
+        return self._page

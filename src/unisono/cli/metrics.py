@@ -125,8 +125,9 @@ async def _serve(target: Target, listener: Listener, *, is_fenced: bool) -> None
     # An upgrade may replace these modules before the first scrape would load them.
     import unisono.store.client.aio.connect
     import unisono.store.wire.tls  # noqa: F401  # only loads them
-    from unisono._daemon.exposition import expose
+    from unisono._daemon.exposition import PageCache
 
+    pages = PageCache()
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -136,7 +137,7 @@ async def _serve(target: Target, listener: Listener, *, is_fenced: bool) -> None
         exporter = Exporter(target, tasks, is_fenced=is_fenced)
 
         async def page(accept: str) -> tuple[bytes, str]:
-            return expose(await exporter.get(), accept)
+            return pages.expose(await exporter.get(), accept)
 
         server = Server(listener.socket, serve_scrapes(page), tasks)
         _log(f"serving {listener.display_address}{PATH}")
