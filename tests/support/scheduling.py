@@ -5,7 +5,10 @@ cores. Simulated tests need only the CPU. They then get one worker per core, at 
 fill the gaps. The other workers join them once all other tests have been handed out.
 """
 
+import math
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 import pytest
@@ -43,6 +46,8 @@ SIMULATED: Final = (
 )
 """The most expensive of the tests that run in virtual time, and so cannot fail by being slow."""
 SIMULATED_NICENESS: Final = 10
+SHARE_PER_NICENESS: Final = 1.25
+"""The factor by which Linux gives a thread more of a busy CPU for each step of niceness less."""
 SPREAD_ACROSS_WORKERS: Final = (
     "tests/ais/services/test_mutants.py",
     "tests/campaigns/test_campaigns.py::test_campaign_passes_one_seed",
@@ -64,6 +69,9 @@ LONGEST: Final = (
     "tests/servers/test_packages.py",
     "tests/upgrade/test_rolling.py",
     "tests/upgrade/test_whole_nodes.py",
+    "tests/interop/store/test_two_nodes.py",
+    "tests/cli/test_disaster_recovery.py",
+    "tests/contrib/test_celery_workers.py",
     "tests/contrib/test_differential.py",
     "tests/contrib/test_patroni.py",
     "tests/interop/engine/test_quorum_device_scenarios.py",
@@ -76,6 +84,13 @@ LONGEST: Final = (
     "tests/interop/sam/test_sam.py",
     "tests/interop/engine/test_faults.py",
     "tests/interop/ais/test_ais.py",
+    "tests/store/bank/test_bank.py",
+    "tests/cli/test_store_alerts.py",
+    "tests/store/programs/test_tutorial.py",
+    "tests/store/client/test_transfer.py",
+    "tests/interop/store/test_member_service.py",
+    "tests/interop/fencing/test_acts.py",
+    "tests/system/life/test_recycled_pids.py",
 )
 """Files that take long for their number of tests. They start first, so that none is left last."""
 
@@ -89,6 +104,22 @@ def lower_priority_if_simulated(item: pytest.Item) -> None:
     workers = getattr(item.config, "workerinput", {}).get("workercount", 0)
     if workers > _count_cores() and item.nodeid.startswith(SIMULATED):
         os.nice(max(0, SIMULATED_NICENESS - os.nice(0)))
+
+
+@contextmanager
+def share_of(processes: int) -> Iterator[None]:
+    """Give this thread as much of a busy CPU as several processes would get, if root runs it.
+
+    This is for a thread that plays several hosts in real time. With the share of one, it falls
+    behind their heartbeats as soon as other tests keep the cores busy.
+    """
+    before = os.getpriority(os.PRIO_PROCESS, 0)
+    with suppress(PermissionError):
+        os.nice(-round(math.log(processes, SHARE_PER_NICENESS)))
+    try:
+        yield
+    finally:
+        os.setpriority(os.PRIO_PROCESS, 0, before)
 
 
 class Scheduler(LoadFileScheduling):

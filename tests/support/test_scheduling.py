@@ -24,6 +24,13 @@ def test_listed_files_exist() -> None:
     assert [each for each in listed if not (ROOT / each.partition("::")[0]).exists()] == []
 
 
+def test_larger_share_of_the_cpu_ends_with_its_block() -> None:
+    before = os.nice(0)
+    with scheduling.share_of(5):
+        assert os.nice(0) in (before, max(before - 7, -20))  # the first without the privilege
+    assert os.nice(0) == before
+
+
 @pytest.mark.long
 def test_only_simulated_tests_run_at_a_low_priority(tmp_path: Path) -> None:
     """The first of two workers on one core runs out of simulated tests while others remain."""

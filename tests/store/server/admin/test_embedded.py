@@ -1,5 +1,6 @@
 """Changing the voters of real embedded members under continuous load."""
 
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -7,8 +8,15 @@ import pytest
 import unisono
 from tests.store.server.admin.fleet import Fleet, grow_and_shrink
 from tests.support.loopback import LOOP
+from tests.support.scheduling import share_of
 
 pytestmark = pytest.mark.long
+
+
+@pytest.fixture(autouse=True)
+def cpu_for_five_members() -> Iterator[None]:
+    with share_of(5):
+        yield
 
 
 def address(number: int) -> str:
