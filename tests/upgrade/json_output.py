@@ -9,7 +9,6 @@ import os
 import re
 import select
 import subprocess
-import sys
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, suppress
@@ -247,9 +246,8 @@ class Site(ExitStack):
             script.write_text("from unisono.cli.main import main\nraise SystemExit(main())\n")
         variables = {"UNISONO_INSTANCE": str(self.node), "UNISONO_URL": self.url}
         options = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "text": True} | options
-        command = sys.executable, "-P", script, *words
         return self.enter_context(
-            running(*command, variables=variables, cwd=self.directory, **options)
+            running(script, *words, fork=True, variables=variables, cwd=self.directory, **options)
         )
 
     def run(self, line: str, status: int = 0) -> list[Any]:

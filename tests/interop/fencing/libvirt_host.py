@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final, Self
 from uuid import uuid4
 
+from tests.rigs.namespaces.machine import SHARE_QEMU_CAPABILITIES
 from tests.rigs.namespaces.network import Namespace, PidNamespace
 from tests.rigs.processes.programs import wait_until
 
@@ -68,7 +69,8 @@ class Libvirtd:
             (directory / Path(path).name).write_text(text)
 
     def __enter__(self) -> Self:
-        setup, main = _SET_UP.format(self._directory), _MAIN.format(self._directory)
+        setup = _SET_UP.format(self._directory) + SHARE_QEMU_CAPABILITIES
+        main = _MAIN.format(self._directory)
         self._tree = PidNamespace(self._host, setup, main, self._log)
         self._await_ready()
         return self

@@ -5,6 +5,7 @@ boot's init process, and so at the latest with the thread that switched the powe
 """
 
 import os
+import shlex
 import signal
 import subprocess
 from collections.abc import Callable, Mapping, Sequence
@@ -31,9 +32,13 @@ for place in /var/lib /var/log /var/cache /etc/libvirt /etc/corosync /etc/cluste
   mount -t tmpfs -o mode=755 lab $place
 done
 mkdir -p /var/lib/corosync /var/log/corosync /var/lib/unisono-fenced
-mkdir -p /var/cache/libvirt/qemu/capabilities
-mount --bind "$0" /var/cache/libvirt/qemu/capabilities
 """
+_CAPABILITIES: Final = shlex.quote(str(Path(__file__).resolve().parents[3] / "build" / "qemu"))
+SHARE_QEMU_CAPABILITIES: Final = f"""
+mkdir -p {_CAPABILITIES} /var/cache/libvirt/qemu/capabilities
+mount --bind {_CAPABILITIES} /var/cache/libvirt/qemu/capabilities
+"""
+"""Probing QEMU takes libvirtd a second, so all hosts share the result. It replaces a stale one."""
 _BOOT: Final = """
 for place in /run /dev/shm; do mount -t tmpfs -o mode=755 lab $place; done
 mkdir /run/unisono-fenced /run/machines
@@ -81,10 +86,7 @@ class Machine:
     def replace_disk(self) -> None:
         """Empty the directories of libvirt, the ring and fencing. The host must be off."""
         assert not self.is_powered
-        # Probing QEMU takes libvirtd seconds, so the hosts share the result.
-        capabilities = self._directory / "capabilities"
-        capabilities.mkdir(exist_ok=True)
-        self._namespace.check("sh", "-c", _EMPTY_DISK, str(capabilities))
+        self._namespace.check("sh", "-c", _EMPTY_DISK + SHARE_QEMU_CAPABILITIES)
 
     def disk(self, inside: str) -> Path:
         """Translate a path in /etc or /var, which is accessible even without power."""

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from tests.rigs.processes.programs import Process, spawn, wait_until
+from tests.rigs.processes.usage import list_children
 
 SECONDS_MAX: Final = 60.0
 """Default timeout for events that take a few seconds on an idle machine."""
@@ -102,6 +103,15 @@ def _set_namespace(descriptor: int) -> None:
     # os.setns needs Python 3.12.
     if ctypes.CDLL(None, use_errno=True).setns(descriptor, _CLONE_NEWNET):
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+
+
+def _kill_with_children(process: Process) -> None:
+    """Kill the children first, since a crash dumper would write a dump that nobody reads."""
+    if process.poll() is None:
+        for child in list_children(process.pid):
+            with suppress(ProcessLookupError):
+                os.kill(child, signal.SIGKILL)
+    process.kill()
 
 
 class _Enterable:
@@ -207,7 +217,7 @@ class Namespace(_Enterable):
     def close(self) -> None:
         """Kill the processes from `start`, and release the namespaces. Idempotent."""
         for process in self._processes:
-            process.kill()
+            _kill_with_children(process)
         for process in self._processes:
             with process:  # closes its pipes
                 process.wait(SECONDS_MAX)
