@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Set up a fresh Debian 12 system, with or without root. Steps that are already done are skipped.
 #
+#   setup.sh python        install Python, unless there is one that can create the environments
 #   setup.sh run     VENV  create a virtual environment that can run the daemon and the demo
 #   setup.sh dev     VENV  also install the development tools, as pinned in constraints/dev.txt
 #   setup.sh daemons       install the Debian packages for interoperability tests and benchmarks
@@ -134,8 +135,7 @@ find_python() { # prefer Debian's interpreter, because self-built ones are often
   return 1
 }
 
-make_venv() {
-  local python
+require_python() { # set $python to an interpreter, which root installs if there is none
   if ! python=$(find_python); then
     if [ -z "${PYTHON:-}" ] && is_root && command -v apt-get >/dev/null; then
       apt_install python3 python3-venv
@@ -145,6 +145,11 @@ make_venv() {
       exit 1
     fi
   fi
+}
+
+make_venv() {
+  local python
+  require_python
   say "creating $venv with $("$python" -V) ($python)"
   "$python" -m venv --clear "$venv"
 }
@@ -183,9 +188,11 @@ environment() { # environment run|dev PIP_ARGUMENT...
     make_venv
   fi
   say "installing Python packages into $venv"
-  # Disable build isolation so that the pinned versions of the build tools are used.
-  pip_install --upgrade pip hatchling editables setuptools wheel
-  pip_install --no-build-isolation -e .
+  if ! is_current run; then
+    # Disable build isolation so that the pinned versions of the build tools are used.
+    pip_install --upgrade pip hatchling editables setuptools wheel
+    pip_install --no-build-isolation -e .
+  fi
   # On a new Python, some of these have no wheel yet and bring their own build requirements.
   if [ "$kind" = dev ]; then pip_install --group dev; fi
   origin >"$venv/.unisono-$kind"
@@ -212,9 +219,10 @@ install_helm() { # Debian has no package of Helm
   fi
 }
 
-what=${1:?run, dev, daemons, libvirt, spin, browser, prometheus, helm, guests or postgresql}
+what=${1:?python, run, dev, daemons, libvirt, spin, browser, prometheus, helm, guests or postgresql}
 case $what in
   run | dev | libvirt | helm) venv=${2:?path of the virtual environment} ;;&
+  python) require_python ;;
   run | dev) environment "$what" ;;
   daemons) install_packages "${daemons[@]}" ;;
   libvirt) libvirt ;;
@@ -225,7 +233,7 @@ case $what in
   guests) install_packages e2fsprogs mmdebstrap qemu-system-x86 qemu-utils systemd-container ;;
   postgresql) install_packages postgresql ;;
   *)
-    say "unknown command $what: expected run, dev, daemons, libvirt, spin, browser, prometheus, helm, guests or postgresql"
+    say "unknown command $what: expected python, run, dev, daemons, libvirt, spin, browser, prometheus, helm, guests or postgresql"
     exit 2
     ;;
 esac
