@@ -3,10 +3,14 @@
 The pages are plain Markdown, which reads the same on a forge. Only the navigation is added here.
 """
 
+import gc
 import re
 from importlib.metadata import version as installed
 from pathlib import Path
 from typing import Any
+
+# The default thresholds make the garbage collector walk the parsed pages again and again.
+gc.set_threshold(100_000, 20, 20)
 
 project = "Unisono"
 author = "The Unisono authors"
