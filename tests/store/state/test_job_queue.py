@@ -34,6 +34,7 @@ from unisono.store.state.reservations import Reservations
 from unisono.store.wire.calls import JOB_STATES, JobRecord
 from unisono.store.wire.payloads import Failure
 
+RECEIPTS = b"a" * 16, b"b" * 16, b"c" * 16
 KEYS = "", b"\0"
 
 
@@ -169,16 +170,28 @@ def check_seed(seed: int, monkeypatch: pytest.MonkeyPatch, level: int = LEVELS.h
     names = [*QueueState.list_commands(level), "put", "put", "reserve", "fail", "release"]
     names += "put_with_key", "put_with_key"
     names = [x for x in names if x not in ("restore", "stage")]  # the tests of imports have them
+    names = [x for x in names if "receipt" not in x]  # they take the place of some deletions
     if seed % 2:  # a successor needs a job with a key at the front
         names = [each for each in names if not each.startswith(("put", "follow_up"))]
         names += ["replace", "replace", "take", "take"] * 3 + ["cancel"]
+
+    def run(name: str, calls: list[tuple[Any, ...]]) -> None:
+        for call, result in zip(calls, one.run(model.lease, name, *calls), strict=True):
+            assert [result] == two.run(model.lease, name, call)
+            check_result(model, name, call, result)
+
     for step in range(400):
         one.time = two.time = random.randrange(100)
         model.lease, name = random.randint(1, 2), random.choice(names)
         calls = [sample_call(random, name, model) for _ in range(random.randint(1, 3))]
-        for call, result in zip(calls, one.run(model.lease, name, *calls), strict=True):
-            assert [result] == two.run(model.lease, name, call)
-            check_result(model, name, call, result)
+        if name == "discard" and level >= 7 and step % 2:
+            name = "discard_with_receipt"
+            calls = [(job, RECEIPTS[step % 3]) for (job,) in calls]
+        run(name, calls)
+        for job in [*model.receipts]:
+            run("discard_with_receipt", [(job, RECEIPTS[step % 3])])
+            if step % 7 == 0:
+                run("delete_receipt", [(job,)])
         model.end_lease(count := int(step % (30 if seed % 2 else 3) == 0))
         for replica in one, two:
             replica.end_lease(model.lease, count)
@@ -193,6 +206,8 @@ def check_seed(seed: int, monkeypatch: pytest.MonkeyPatch, level: int = LEVELS.h
         assert [*one.queue.snapshot()] == [*two.queue.snapshot()]
     for job in model.jobs:
         one.run(1, "discard", (job,))
+    for job in model.receipts:
+        one.run(1, "delete_receipt", (job,))
     assert one.queue.measure() == 0
 
 
@@ -266,6 +281,7 @@ BUGS = {
     "dead letter outlives its replacement": (QueueState, "replace", "dead=dead", "dead=()"),
     "dead letter outlives a success": (QueueState, "discard", "row.attempt and", "False and"),
     "dead letter stays": (job_attempts, "end", "table.retention_ms", "None"),
+    "any receipt wins": (QueueState, "discard_with_receipt", "== receipt", "is not None"),
     "hanging job moves on": (job_attempts, "_on_deadline", "row.is_running", "False"),
     "hanging job is never charged": (job_attempts, "on_lease_ended", "overdue == [job]", "False"),
 }
@@ -277,6 +293,14 @@ def test_model_finds_bug(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(job_queue, "_discard_all", None, raising=False)  # a decorator names it
     with Mutant(bug, bug, *BUGS[bug]).applied(), pytest.raises(AssertionError):
         list(map(check_seed, range(20), [monkeypatch] * 20))
+
+
+def test_receipt_takes_less_room_than_the_smallest_job() -> None:
+    replica = Replica()
+    (job,) = replica.run(1, "put", (b"", 0, 1, 0))
+    size = replica.queue.measure()
+    assert replica.run(1, "discard_with_receipt", (job, bytes(16))) == [True]
+    assert 0 < replica.queue.measure() < size
 
 
 def test_dying_consumers_bury_only_a_job_that_they_were_running() -> None:

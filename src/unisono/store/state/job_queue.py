@@ -41,6 +41,8 @@ from unisono.store.wire.import_rows import (
 )
 from unisono.store.wire.keys import StoredKey, validate_number, validate_ttl
 
+_RECEIPT_BYTES: Final = 16
+"""A UUID. It is less than any job takes, so a receipt needs no room of its own."""
 _ERROR_BYTES_AT_QUOTA: Final = 40
 """How much of an error is kept while the store is full. A failure must never be refused."""
 
@@ -264,6 +266,27 @@ class QueueState(JobTable):
             self.delete_superseded(job)
         self.move(job, row, None)
         return True
+
+    @command(QueueCalls.discard_with_receipt)
+    def discard_with_receipt(self, job: int, receipt: bytes) -> bool:
+        """Delete a job, and return True if this call or one with the same `receipt` has done so.
+
+        A caller that has missed the answer could otherwise not tell its own deletion from that of
+        another consumer, and would either drop the job or run it a second time.
+        """
+        if type(receipt) is not bytes or len(receipt) != _RECEIPT_BYTES:
+            raise UsageError(f"a receipt must have {_RECEIPT_BYTES} bytes")
+        was_there = self.discard(job)
+        if was_there:
+            self._receipts[job] = receipt
+        return self._receipts.read(job) == receipt
+
+    @command(QueueCalls.delete_receipt)
+    def delete_receipt(self, job: int) -> None:
+        """Delete what `discard_with_receipt` has left, once its caller knows the outcome."""
+        validate_number("the job's ID", job, 0)
+        if job in self._receipts:
+            del self._receipts[job]
 
     def is_unsettled(self, job: int) -> bool:
         """Return True if a job exists, and no transaction has decided its outcome."""

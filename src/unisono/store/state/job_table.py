@@ -90,6 +90,8 @@ class JobTable(ObjectState):
 
         It is not measured, or the export of a full store would not fit into the same quota.
         """
+        self._receipts = NumberTable(self._journal)
+        """What `discard_with_receipt` has left in place of each job."""
         self.timers = JobTimers(self._journal, floor, self._rows)
         self._parts = (self.timers,)
         self.last_id = 0
@@ -103,6 +105,7 @@ class JobTable(ObjectState):
         """Return the approximate memory of the jobs and their timers."""
         size = self._items.memory_bytes + self._rows.memory_bytes + len(self._staged)
         size += self._keys.memory_bytes + self._key_holders.memory_bytes
+        size += self._receipts.memory_bytes
         size += _MOVED_JOB_BYTES * len(self.indexes.moved)
         return size + JOB_OVERHEAD_BYTES * len(self._items) + self.timers.measure()
 
@@ -126,6 +129,7 @@ class JobTable(ObjectState):
             assert self.timers.find(job), "a delayed job would never become ready"
         assert rows.keys() >= self._keys.keys(), "the key of a deleted job would use memory forever"
         assert rows.keys() >= self._imported.keys(), "an idempotency key would use memory forever"
+        assert not any(job in rows for job in self._receipts), "a job would have two winners"
         self._check_keys(rows)
         self._check_retention()
         assert indexes.superseded == {job for job, row in rows.items() if row.is_superseded}, (

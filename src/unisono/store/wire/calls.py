@@ -404,6 +404,8 @@ class QueueCalls:
     )
     retry: CommandType[tuple[JobId], bool] = CommandType()
     discard: CommandType[tuple[JobId], bool] = CommandType()
+    discard_with_receipt: CommandType[tuple[JobId, bytes], bool] = CommandType(level=7)
+    delete_receipt: CommandType[tuple[JobId], None] = CommandType(level=7)
     bury: CommandType[tuple[JobId, bytes], bool] = CommandType(level=7)
     cancel: CommandType[JobName, bool] = CommandType(level=6)
     take_back: CommandType[JobName, bool] = CommandType(level=6)
