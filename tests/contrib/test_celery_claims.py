@@ -17,9 +17,11 @@ from tests.contrib.test_celery import LARGE, count_keys, store  # noqa: F401  # 
 from tests.rigs.processes.programs import wait_until
 from unisono import blocking
 from unisono.contrib._celery import claims
+from unisono.contrib._celery.receipts import ClaimReceipt
 from unisono.contrib._common import find_connection
 from unisono.contrib.celery import Backend
 from unisono.store.client.remote.writer import Batch, CommandWriter
+from unisono.store.client.sync.session import Session
 from unisono.store.wire.calls import RELEASE_UNTOUCHED
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("store")]
@@ -146,6 +148,16 @@ def test_worker_drains_a_store_that_has_no_room_for_receipts(shop: Shop, body: s
     shop.task.delay(body)
     find_connection().open("celery/receipts", blocking.Dict).set_limits(keys_max=0)
     shop.start(shop.prefetch())
+    assert shop.runs == [0]
+
+
+def test_full_store_drains_below_level_7(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    shop.task.delay("")
+    find_connection().open("celery/receipts", blocking.Dict).set_limits(keys_max=0)
+    request = shop.prefetch()
+    monkeypatch.setattr(Session, "has_level", lambda *_: False)
+    monkeypatch.delattr(ClaimReceipt, "replace_job")
+    shop.start(request)
     assert shop.runs == [0]
 
 

@@ -24,12 +24,15 @@ from tests.contrib.test_celery import (  # noqa: F401  # some are fixtures
 from tests.rigs.processes.programs import wait_until
 from tests.support.cases import fuzzed
 from unisono import blocking
+from unisono._base.limits import MIB
 from unisono.contrib._celery import claims
 from unisono.contrib._celery.sending import resolving_doubts
 from unisono.contrib._common import find_connection
 from unisono.store.client.sync.session import Session
+from unisono.store.limits import OBJECT_BYTES
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("store")]
+QUEUE = "celery/queue/celery"
 QUICK_RETRIES = {"interval_start": 0, "interval_step": 0}
 
 
@@ -60,11 +63,24 @@ def inside_a_task() -> Iterator[None]:
         yield
 
 
+def set_full(*, is_full: bool) -> None:
+    """Put the quota far below or above what is in use, so that no deletion changes that."""
+    cluster = find_connection()
+    ballast = cluster.open("ballast", blocking.Dict)
+    for number in range(ballast.count(), 4):
+        ballast.set(number, bytes(MIB // 2))
+    cluster.admin.set_quota(MIB if is_full else 1024 * MIB)
+    with pytest.raises(blocking.QuotaExceeded) if is_full else nullcontext():
+        cluster.open("probe", blocking.Queue).put(0)
+
+
+@pytest.mark.parametrize("is_full", [False, True], ids=["room", "full"])
 @pytest.mark.parametrize("seed", fuzzed([1, 2]))
 def test_each_task_starts_once_although_answers_are_lost(
     app: Celery,  # noqa: F811  # a fixture
     channel: Any,  # noqa: F811  # a fixture
     seed: int,
+    is_full: bool,
 ) -> None:
     random = Random(seed)
     confirmed = set()
@@ -79,6 +95,7 @@ def test_each_task_starts_once_although_answers_are_lost(
             assert sender is nullcontext, "only an application may be left in doubt"
         else:
             confirmed.add(number)
+    set_full(is_full=is_full)
     starts = Counter[int]()
     while message := channel.basic_get("celery"):
         with losing_answers(random, 0.3):
@@ -87,6 +104,42 @@ def test_each_task_starts_once_although_answers_are_lost(
     assert set(starts.values()) == {1}
     assert len(confirmed) >= 30 and confirmed <= starts.keys()
     wait_until(lambda: count_keys("receipts") == 0)
+
+
+@pytest.mark.parametrize("seed", fuzzed([1, 2]))
+def test_one_of_several_holders_wins_while_the_store_fills_and_empties(
+    app: Celery,  # noqa: F811  # a fixture
+    channel: Any,  # noqa: F811  # a fixture
+    seed: int,
+) -> None:
+    """Their attempts alternate, and one that has lost acknowledges the message, as Celery does."""
+    random = Random(seed)
+    for number in range(40):
+        app.send_task("charge", [number, LARGE if number % 8 == 0 else ""])
+    for _ in range(40):
+        message = channel.basic_get("celery")
+        undecided = [message.claim.open_receipt() for _ in range(random.randint(1, 3))]
+        winners = 0
+        while undecided:
+            set_full(is_full=random.random() < 0.7)
+            receipt = random.choice(undecided)
+            with suppress(blocking.CommitUnknown):
+                with losing_answers(random, 0.6):
+                    is_won = message.claim.commit(receipt)
+                undecided.remove(receipt)
+                winners += is_won
+                if is_won:
+                    receipt.discard()
+                if not message.acknowledged:
+                    message.ack()
+        assert winners == 1
+    wait_until(lambda: count_keys("receipts") == count_keys("messages") == 0)
+    wait_until(lambda: measure_queue() <= OBJECT_BYTES + 2 * len(QUEUE), describe=measure_queue)
+
+
+def measure_queue() -> int:
+    objects = find_connection().admin.objects()
+    return sum(each.size for each in objects if each.name == QUEUE)
 
 
 def test_send_to_several_queues_is_not_repeated_for_the_first(

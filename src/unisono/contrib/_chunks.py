@@ -199,10 +199,6 @@ class LargeValues:
         chunks = self.entries.get_many(keys)
         return b"".join(chunks.values()) if len(chunks) == len(keys) else None
 
-    def invalidate(self, reference: str) -> bool:
-        """Make `load` fail from now on, and return True to the one caller that has done so."""
-        return self.entries.delete(list_chunks(reference)[0])
-
     def discard(self, reference: str) -> None:
         """Delete the data of a reference. This is idempotent."""
         self.entries.transaction(delete=list_chunks(reference))

@@ -3,8 +3,8 @@
 Celery acknowledges such a task while it is starting, and does not wait for the broker. A task that
 killed its worker would therefore move on to the next one. So the thread or process that is about to
 run it first commits a *claim*: a deletion that only one worker can perform. A task that is merely
-prefetched has no claim, and outlives its worker. A `Receipt` tells a worker that has missed the
-answer whether the deletion was its own.
+prefetched has no claim, and outlives its worker. A `ClaimReceipt` tells a worker that has missed
+the answer whether the deletion was its own.
 
 The claim also has to precede the pool's report that it has accepted the task. That report makes
 Celery acknowledge the message, which would beat the claim to the deletion. It also starts the
@@ -24,11 +24,12 @@ from celery.exceptions import Ignore
 from celery.signals import task_received
 
 from unisono import blocking
-from unisono.contrib._celery.receipts import Receipt
+from unisono.contrib._celery.receipts import ClaimReceipt
 from unisono.contrib._celery.sending import has_transactions
 from unisono.contrib._celery.store import CeleryStore
 from unisono.contrib._chunks import list_chunks
-from unisono.store.wire.calls import DictCalls, QueueCalls, TransactionCalls, make_step, to_wire
+from unisono.replication.levels import RAISE_ADVICE
+from unisono.store.wire.calls import QueueCalls, TransactionCalls, make_step, to_wire
 
 LOG: Final = logging.getLogger("unisono")
 RETRY_SECONDS: Final = 1.0
@@ -43,7 +44,11 @@ class Claim(NamedTuple):
     reference: str | None
     """Names the chunks of a large message."""
 
-    def commit(self, receipt: Receipt) -> bool:
+    def open_receipt(self) -> ClaimReceipt:
+        """Return the receipt for one process's attempts at this claim."""
+        return ClaimReceipt(self.store, "messages" if self.reference else "receipts")
+
+    def commit(self, receipt: ClaimReceipt) -> bool:
         """Take the message for good. Return False if another worker has done so."""
         if receipt.was_stored():
             return True
@@ -52,43 +57,43 @@ class Claim(NamedTuple):
         except blocking.CommitUnknown:
             receipt.is_in_doubt = True
             raise
-        except blocking.UsageError:
-            if has_transactions(self.store.cluster):
-                raise
-        except blocking.QuotaExceeded:  # waiting could last forever: only workers make room
-            pass
+
+    def _delete_with(self, receipt: ClaimReceipt) -> bool:
+        if self.reference:  # without their job, the chunks of a worker that dies would stay forever
+            return receipt.replace_key(list_chunks(self.reference)[0])
+        if not receipt.is_in_queue:
+            try:
+                return self._delete_in_transaction(receipt)
+            except blocking.UsageError:
+                if has_transactions(self.store.cluster):
+                    raise
+            except blocking.QuotaExceeded:  # waiting could last forever: only workers make room
+                pass
+        if self.store.cluster._session.has_level(QueueCalls.discard_with_receipt.level):
+            return receipt.replace_job(self.store.open_queue(self.queue)._to.name, self.job)
         return self._delete_without_receipt()
 
-    def _delete_with(self, receipt: Receipt) -> bool:
-        if self.reference:  # without their job, the chunks of a worker that dies would stay forever
-            chunks = self.store.open_values("messages").entries
-            if (first := chunks.entry(list_chunks(self.reference)[0])) is None:
-                return False
-            changes = chunks._encode_changes({first.key: first.revision}, delete=[first.key])
-            deletion = make_step(DictCalls.transaction, chunks._destination.name, changes)
-        else:
-            queue = self.store.open_queue(self.queue)._to.name
-            deletion = make_step(QueueCalls.discard, queue, (self.job,))
+    def _delete_in_transaction(self, receipt: ClaimReceipt) -> bool:
+        queue = self.store.open_queue(self.queue)._to.name
+        deletion = make_step(QueueCalls.discard, queue, (self.job,))
         steps = [to_wire(deletion), to_wire(receipt.as_step())]
         try:
             self.store.cluster._session.command(TransactionCalls.commit, "", (steps,), alone=True)
-        except (blocking.JobGone, blocking.Conflict):
+        except blocking.JobGone:
             return False
         return True
 
     def _delete_without_receipt(self) -> bool:
         try:
-            if self.reference:
-                return self.store.open_values("messages").invalidate(self.reference)
             return self.store.open_queue(self.queue).discard(self.job)
         except blocking.CommitUnknown:
             problem = "may be lost, because the store could not keep a receipt for its claim"
-            LOG.error("Job %d of queue %r %s", self.job, self.queue, problem)
+            LOG.error("Job %d of queue %r %s: %s", self.job, self.queue, problem, RAISE_ADVICE)
             raise
 
     def commit_now(self) -> bool:
         """Claim a message within the caller's timeout, unless the outcome is in doubt."""
-        receipt = Receipt(self.store)
+        receipt = self.open_receipt()
         try:
             is_won = self.commit(receipt)
         except blocking.CommitUnknown:
@@ -99,14 +104,14 @@ class Claim(NamedTuple):
 
     def persist(self, task: str) -> bool:
         """Claim a task, however long that takes. Celery would drop it after an error."""
-        receipt = Receipt(self.store)
+        receipt = self.open_receipt()
         if is_won := self._commit_until_answered(receipt, task):
             receipt.discard()
         else:
             LOG.info("Skipping task %s, which another worker has started", task)
         return is_won
 
-    def _commit_until_answered(self, receipt: Receipt, task: str) -> bool:
+    def _commit_until_answered(self, receipt: ClaimReceipt, task: str) -> bool:
         while True:
             try:
                 with blocking.timeout(None):

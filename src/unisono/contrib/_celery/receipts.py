@@ -6,12 +6,12 @@ random name. The write cannot take effect after a later read has returned, so th
 the doubt.
 """
 
-from typing import Final
+from typing import Any, Final
 from uuid import uuid4
 
 from unisono import blocking
 from unisono.contrib._celery.store import CeleryStore
-from unisono.store.wire.calls import DictCalls, Step, make_step
+from unisono.store.wire.calls import DictCalls, QueueCalls, Step, make_step
 
 RECEIPT_SECONDS: Final = 30 * 24 * 3600
 """How long a process may be cut off. Only one that dies leaves its receipt for that long."""
@@ -20,8 +20,8 @@ RECEIPT_SECONDS: Final = 30 * 24 * 3600
 class Receipt:
     """The evidence of one write. Only the process that has created it may use it."""
 
-    def __init__(self, store: CeleryStore) -> None:
-        self._keys = store.open_values("receipts").entries
+    def __init__(self, store: CeleryStore, name: str = "receipts") -> None:
+        self._keys = store.open_values(name).entries
         self._key = uuid4().hex
         self.is_in_doubt = False
         """Whether a write that includes this receipt has raised `CommitUnknown`."""
@@ -44,3 +44,38 @@ class Receipt:
         keys = self._keys
         arguments = keys._keys.encode_key(self._key), None
         keys._session.clean_up(DictCalls.delete, keys._destination.name, arguments, lease=0)
+
+
+class ClaimReceipt(Receipt):
+    """A receipt that can take the place of what its write deletes, and so fits into a full store.
+
+    A `Queue` keeps such a receipt without a TTL, so only a full store is asked for that.
+    """
+
+    _job: tuple[bytes, int] | None = None
+
+    @property
+    def is_in_queue(self) -> bool:
+        """Whether `replace_job` has been tried. Only repeating it can then tell the outcome."""
+        return self._job is not None
+
+    def replace_job(self, queue: bytes, job: int) -> bool:
+        """Delete a job, and return True if this call or an earlier one has done so."""
+        self._job = queue, job
+        arguments = job, bytes.fromhex(self._key)
+        return self._keys._session.command(QueueCalls.discard_with_receipt, queue, arguments)
+
+    def replace_key(self, key: Any) -> bool:
+        """Delete a larger item of the receipt's `Dict`. Return False if it is already gone."""
+        if (entry := self._keys.entry(key)) is None:
+            return False
+        put = {self._key: blocking.Put(None, RECEIPT_SECONDS)}
+        return bool(self._keys.transaction(require={key: entry.revision}, put=put, delete=[key]))
+
+    def discard(self) -> None:
+        """Delete the stored receipt, without waiting for the commit."""
+        if self._job is None:
+            super().discard()
+        else:
+            queue, job = self._job
+            self._keys._session.clean_up(QueueCalls.delete_receipt, queue, (job,), lease=0)
