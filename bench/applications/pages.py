@@ -9,6 +9,7 @@ from typing import Any, Final
 from bench.applications import report
 from bench.breadth import tables
 from bench.results import RESULTS, ROOT
+from bench.waiting import report as waiting
 
 PAGE: Final = ROOT / "docs/explanation/performance.md"
 CELERY_PAGE: Final = ROOT / "docs/how-to/celery.md"
@@ -71,6 +72,18 @@ def render_breadth(file: Path = RESULTS) -> dict[str, str]:
     return blocks
 
 
+def render_waiting(file: Path = RESULTS) -> dict[str, str]:
+    """Return the blocks that show tables of `bench.waiting`."""
+    records = read_published(file, "waiting")
+    blocks = {}
+    for block, names in waiting.BLOCKS.items():
+        shown = {name: records[name]["waiting"][name] for name in names if name in records}
+        if shown:
+            conditions = sorted({describe_run(records[name]) for name in shown})
+            blocks[block] = "\n".join([waiting.comparison(shown), *conditions])
+    return blocks
+
+
 def render_files(records: dict[str, Any]) -> dict[Path, str]:
     """Return what each file contains once it shows `records` and the other benchmarks."""
     results = {table: record["applications"][table] for table, record in records.items()}
@@ -79,11 +92,11 @@ def render_files(records: dict[str, Any]) -> dict[Path, str]:
     blocks["summary"] = report.summary(results)
     for table, record in read_published(RESULTS, "queues").items():
         blocks[table] = f"{report.comparison(record['queues'][table])}\n{describe_run(record)}"
-    breadth = render_breadth()
+    others = {"breadth": render_breadth(), "waiting": render_waiting()}
 
     def fill(match: re.Match[str]) -> str:
         start, benchmark, name, end = match.groups()
-        block = (breadth if benchmark == "breadth" else blocks).get(name)
+        block = others.get(benchmark, blocks).get(name)
         return f"{start}\n{block or _MISSING}\n{end}"
 
     return {

@@ -21,7 +21,7 @@ from random import Random
 from subprocess import CompletedProcess
 from typing import Final, NamedTuple
 
-from tests.rigs.namespaces.conf import AUTHKEY, CONF_PATH, KEY_PATH, corosync_conf
+from tests.rigs.namespaces.conf import AUTHKEY, CONF_PATH, KEY_PATH, Section, corosync_conf
 from tests.rigs.namespaces.cpg_client import build
 from tests.rigs.namespaces.network import Namespace, Network, inside
 from tests.rigs.namespaces.ring import RingLab
@@ -38,6 +38,7 @@ _TOTEM: Final = {
     "interface": {"linknumber": 0},
 }
 """The settings of `pvecm create`."""
+_WITHOUT_REAL_TIME: Final = {"sched_rr": "no"}
 _PMXCFS_SOCKET: Final = b"\0pve2".ljust(108, b"\0")
 _CALL_BACK: Final = """#!/bin/sh
 case "${0##*/} $1" in 'corosync-cfgtool -'[!R]) exec /usr/sbin/corosync-cfgtool "$@" ;; esac
@@ -119,8 +120,16 @@ class View(NamedTuple):
 class Cluster:
     """Hosts of a lab, of which those in `nodes` are in the nodelist."""
 
-    def __init__(self, lab: RingLab, file_system: FileSystem, nodes: Iterable[int]) -> None:
+    def __init__(
+        self,
+        lab: RingLab,
+        file_system: FileSystem,
+        nodes: Iterable[int],
+        system: Section = _WITHOUT_REAL_TIME,
+    ) -> None:
+        """Prepare the hosts. `system` is that section of their configuration."""
         self.lab = lab
+        self._system = system
         self.file_system = file_system
         self.nodes = set(nodes)
         self.config_version = 1
@@ -151,7 +160,7 @@ class Cluster:
 
     def _configuration(self) -> str:
         totem = {**_TOTEM, "config_version": self.config_version}
-        text = corosync_conf(sorted(self.nodes), "knet", 4, totem, {"sched_rr": "no"})
+        text = corosync_conf(sorted(self.nodes), "knet", 4, totem, self._system)
         return text.replace("    ring0_addr", "    quorum_votes: 1\n    ring0_addr")
 
     # -- Services ----------------------------------------------------------------------------------

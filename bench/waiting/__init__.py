@@ -1,0 +1,1 @@
+"""How long a program waits for the ring, beside Corosync."""
