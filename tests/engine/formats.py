@@ -16,7 +16,7 @@ from typing import get_args, get_type_hints, is_typeddict
 from tests.engine.services.bus import settings
 from tests.support import golden
 from unisono._base.crypto import derive, group_key
-from unisono._base.ids import MS, Nanos, NodeId, Pid, RingId, RingSeq
+from unisono._base.ids import MS, SECOND, Nanos, NodeId, Pid, RingId, RingSeq
 from unisono._base.levels import Levels
 from unisono._base.log_events import LogEvent
 from unisono.blackbox import dump
@@ -30,8 +30,8 @@ from unisono.engine.config.changes import (
 )
 from unisono.engine.config.settings import Failover, KnetSettings, QuorumSettings, RingSettings
 from unisono.engine.daemon import nodelist_check
-from unisono.engine.diagnosis import exchange
-from unisono.engine.diagnosis.history import Incident, Subject
+from unisono.engine.diagnosis import exchange, memories
+from unisono.engine.diagnosis.history import Incident, RingChange, Subject
 from unisono.engine.limits import TOKEN_BYTES_MAX
 from unisono.engine.net.health import reports as health
 from unisono.engine.net.knet import stored_crypto
@@ -258,6 +258,14 @@ def describe_ring_level_5() -> Iterator[str]:
     yield f"fingerprint of stored settings: {stored_crypto.fingerprint(crypto).hex()}"
     token = totem.Token(ONE, RING, 5, 7, 4, THREE, 8, 9, 0, [], TWO)
     yield from _hex({"moving token": totem.encode_token(replace(token, keeps_moving=True))})
+    loss = Incident(1, Subject("loss", 2, 3), 4 * MS, 7 * MS, None, 2, 8, "detail", 9)
+    change = RingChange((1, 2), (2,), (3, 4), (4,))
+    recalled = [
+        memories.Memory(5, 6, replace(loss, earlier=((4 * MS, 5 * MS),))),
+        memories.Memory(5, 6, Incident(1, Subject("ring"), MS, MS, MS, ring=change)),
+    ]
+    (message,) = memories.encode_memories(bytes([memories.MESSAGE_TYPE]), recalled, Nanos(20 * MS))
+    yield from _hex({"diagnosis uptime": memories.encode_uptime(SECOND), "memories": message})
 
 
 Describe = Callable[[], Iterator[str]]
