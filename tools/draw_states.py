@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from xml.sax.saxutils import escape
 
-from tools.pages import ROOT, finish
+from tools.pages import ROOT, fill_parts, finish
 from unisono.engine.totem import TABLE, Input, State
 
 FOLDER = ROOT / "docs" / "explanation"
@@ -119,8 +119,6 @@ def table() -> str:
         for (state, trigger), (target, action) in TABLE.items()
     ]
     head = [
-        "<!-- Written by tools/draw_states.py from unisono.engine.totem.ring; do not edit. -->",
-        "",
         "| state | input | next state | action |",
         "|---|---|---|---|",
     ]
@@ -128,4 +126,5 @@ def table() -> str:
 
 
 if __name__ == "__main__":
-    sys.exit(finish({FOLDER / "ring-states.svg": drawing(), FOLDER / "ring-states.inc": table()}))
+    page = fill_parts(FOLDER / "ring.md", "transitions", lambda _: table())
+    sys.exit(finish({FOLDER / "ring-states.svg": drawing(), FOLDER / "ring.md": page}))
