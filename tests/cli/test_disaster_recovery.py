@@ -236,7 +236,7 @@ class Machines:
             time.sleep(0.1)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_procedures_work_and_lose_no_acknowledged_write(tmp_path: Path) -> None:
     sections = read_sections()
     assert BEFORE.keys() <= sections.keys()

@@ -17,17 +17,19 @@ from tests.upgrade.members import EmbeddedMembers, StandaloneMembers
 from tests.upgrade.releases import Release
 from tests.upgrade.ring import KnetRing, SecureRing
 
-pytestmark = [pytest.mark.slow, pytest.mark.interop, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.interop, pytest.mark.timeout(1200)]
 
 
-SERVICES = (SecureRing, KnetRing, Ais, Fencing, EmbeddedMembers, StandaloneMembers)
+IN_CI = (KnetRing, StandaloneMembers)
+OTHERS = (SecureRing, Ais, Fencing, EmbeddedMembers)
 
 
 @pytest.mark.parametrize(
     ("kind", "old", "new"),
     [
-        *((kind, "pinned", "head") for kind in SERVICES),
-        *((kind, "head", "next") for kind in SERVICES),
+        *((kind, "pinned", "head") for kind in IN_CI),
+        *(pytest.param(kind, "pinned", "head", marks=pytest.mark.slow) for kind in OTHERS),
+        *(pytest.param(kind, "head", "next", marks=pytest.mark.slow) for kind in IN_CI + OTHERS),
     ],
 )
 def test_upgrade_and_rollback(

@@ -1,13 +1,17 @@
-"""Check that the runs with a hostile user detect missing access checks."""
+"""Runs with a hostile user find no violation, unless an access check is missing."""
 
 import pytest
 
 from tests.ais.client.hostile_runs import Violation, run_with_hostile_user
 from unisono.ais.services.collection import Collection
 
-pytestmark = pytest.mark.slow
+
+@pytest.mark.long
+def test_hostile_user_is_kept_from_the_objects_of_others() -> None:
+    assert run_with_hostile_user(3).outcomes["ACCESS"]
 
 
+@pytest.mark.slow
 @pytest.mark.mutant
 @pytest.mark.parametrize(
     ("check", "properties"),

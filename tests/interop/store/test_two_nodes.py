@@ -17,7 +17,6 @@ from tests.rigs.processes.programs import wait_until
 from unisono.replication.protocol.pair import BOTH_WROTE
 
 pytestmark = [
-    pytest.mark.slow,
     pytest.mark.timeout(600),
     pytest.mark.skipif(
         not all(map(shutil.which, PROGRAMS)),
@@ -180,7 +179,9 @@ def make_site() -> Iterator[MakeSite]:
         yield build
 
 
-@pytest.mark.parametrize(("kinds", "algorithm"), [("uu", "ffsplit"), ("cc", "lms")])
+@pytest.mark.parametrize(
+    ("kinds", "algorithm"), [("uu", "ffsplit"), pytest.param("cc", "lms", marks=pytest.mark.slow)]
+)
 def test_either_node_survives_with_a_device(
     make_site: MakeSite, kinds: str, algorithm: str
 ) -> None:
@@ -198,6 +199,7 @@ def test_either_node_survives_with_a_device(
     site.expect_service(2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kinds", "algorithm"), [("uu", "lms"), ("cc", "ffsplit")])
 @pytest.mark.parametrize("fault", ["split", "freeze"])
 def test_loser_stays_stale_when_the_device_votes_for_it(
@@ -224,6 +226,7 @@ def test_loser_stays_stale_when_the_device_votes_for_it(
     site.expect_refusal(2, "may be stale")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kinds", "is_durable"), [("uu", False), ("cc", True)])
 def test_two_node_continues_after_fencing(
     make_site: MakeSite, kinds: str, is_durable: bool
@@ -244,6 +247,7 @@ def test_two_node_continues_after_fencing(
     site.expect_service(1)
 
 
+@pytest.mark.slow
 def test_false_fencing_is_reported_on_both_nodes(make_site: MakeSite) -> None:
     site = make_site("uu")
     site.lab.network.partition(2)
@@ -266,6 +270,7 @@ def test_false_fencing_is_reported_on_both_nodes(make_site: MakeSite) -> None:
         assert f"In {service}, {BOTH_WROTE}" in site.run(winner, UNISONO, "doctor", "--json")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kinds", ["uu", "cc"])
 def test_planned_restarts_and_hangs_need_no_fencing(make_site: MakeSite, kinds: str) -> None:
     site = make_site(kinds)

@@ -19,6 +19,7 @@ from tests.mutants.mutant import Mutant
 from tests.mutants.slow_members import SLOW_MEMBERS
 from tests.store.support.lab import Members, simulate
 from tests.store.support.workload import disable_direct_channel
+from tests.support.cases import one_in
 from unisono._base.ids import NodeId
 from unisono._base.limits import KIB, MIB
 from unisono.replication.protocol.settings import ReplicaSettings, Tuning
@@ -162,8 +163,8 @@ def check(seed: int, directory: Path) -> Counter[str]:
     return Counter([event, "disks" if scenario.disk_seconds else "lines"])
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("event", EVENTS[:-1])
+@pytest.mark.long
+@pytest.mark.parametrize("event", one_in(len(EVENTS), EVENTS[:-1], pytest.mark.slow))
 def test_store_serves_beside_a_slow_line(event: str, tmp_path: Path) -> None:
     play(Scenario(event), tmp_path)
 

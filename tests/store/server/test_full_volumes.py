@@ -7,15 +7,16 @@ from random import Random
 import pytest
 
 from tests.rigs.processes.members import SECONDS_MAX, member
+from tests.support.cases import one_in
 from tests.support.volumes import FORMATS, fill_up, mounted
 from unisono import blocking
 
-pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.root, pytest.mark.timeout(300)]
 
 KEYS, KEYS_PER_RUN = 1_000, 300
 
 
-@pytest.fixture(params=FORMATS)
+@pytest.fixture(params=one_in(len(FORMATS), FORMATS, pytest.mark.slow))
 def volume(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]:
     with mounted(request.param, tmp_path) as top:
         yield top
