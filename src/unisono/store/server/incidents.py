@@ -45,7 +45,7 @@ class _Lapse:
     end: float | None = None
 
 
-class _Origin(NamedTuple):
+class _ClockOrigin(NamedTuple):
     """When the store's clock was at 0, as it stood at the start of a view."""
 
     view_index: int
@@ -74,7 +74,7 @@ class Incidents:
         self._unreported: _Lapse | None = start
         """The first since this member last reported on a view."""
         self._exit_seen_at = self._started_at
-        self._origin: _Origin | None = None
+        self._origin: _ClockOrigin | None = None
         self._outages: deque[_Lapse] = deque(maxlen=REMEMBERED_MAX)
         self._primaries: deque[tuple[float, int, str]] = deque(maxlen=REMEMBERED_MAX)
         timekeeper.after_settling = self._report
@@ -152,7 +152,7 @@ class Incidents:
         first, *later = [each for each in views if each.began_ms >= noticed_ms] or views[-1:]
         name = self._driver.core.settings.name
         is_witness = first is not views[0] and all(name not in x.joined for x in (first, *later))
-        origin = _Origin(views[-1].index, self._now() - self._timekeeper.estimate_ms() / 1000)
+        origin = _ClockOrigin(views[-1].index, self._now() - self._timekeeper.estimate_ms() / 1000)
         lost_seconds = 0.0
         if is_witness and self._origin and self._origin.view_index == views[-2 - len(later)].index:
             lost_seconds = max(0, origin.time - self._origin.time)
