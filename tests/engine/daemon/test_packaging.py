@@ -140,6 +140,13 @@ def test_ring_unit_matches_the_daemon():
     assert "RestrictRealtime" not in service
 
 
+@pytest.mark.parametrize("name", ["member", "aisd", "fenced", "fenced@"])
+def test_service_outweighs_vms_without_real_time_priority(name):
+    service = read_unit(f"unisono-{name}.service")["Service"]
+    assert (service["Slice"], service["CPUWeight"]) == ("-.slice", "1000")
+    assert service["RestrictRealtime"] == "yes"
+
+
 def test_ring_daemon_is_never_restarted_automatically():
     """A restart stops sbd cleanly, so a node that its peers consider fenced would not be reset."""
     packaged = PACKAGING.parent / "debian" / "systemd" / "10-unisono.conf"

@@ -206,12 +206,12 @@ class GuestPair:
             time.sleep(POLL_SECONDS)
 
     def deliver(self, files: Mapping[str, Path]) -> None:
-        """Copy files into /srv on both guests. The keys are their relative paths there."""
+        """Copy files into /srv on the guests that are on. The keys are their paths below it."""
         with (self.directory / "parcel").open("r+b") as disk:
             with tarfile.open(fileobj=disk, mode="w", dereference=True) as archive:
                 for name, path in files.items():
                     archive.add(path, name)
-        for guest in self.guests:
+        for guest in filter(Guest.is_on, self.guests):
             guest.run("blockdev --flushbufs /dev/vdd; tar -C /srv -xf /dev/vdd")
 
     def restore(self, snapshot: Path, prepare: Callable[[], None]) -> None:
