@@ -257,7 +257,13 @@ def describe_ring_level_5() -> Iterator[str]:
     crypto = PacketCrypto("aes256", "sha256", bytes(range(256)))
     yield f"fingerprint of stored settings: {stored_crypto.fingerprint(crypto).hex()}"
     token = totem.Token(ONE, RING, 5, 7, 4, THREE, 8, 9, 0, [], TWO)
-    yield from _hex({"moving token": totem.encode_token(replace(token, keeps_moving=True))})
+    samples = {
+        "moving token": totem.encode_token(replace(token, keeps_moving=True)),
+        "recall": totem.encode_token(replace(token, recall_hops=6)),
+        "loan request": totem.encode_loan_request(totem.LoanRequest(RING, ONE, THREE)),
+        "loan": totem.encode_loan(totem.Loan(RING, ONE, 4, 5, 6, THREE)),
+    }
+    yield from _hex(samples)
     loss = Incident(1, Subject("loss", 2, 3), 4 * MS, 7 * MS, None, 2, 8, "detail", 9)
     change = RingChange((1, 2), (2,), (3, 4), (4,))
     recalled = [

@@ -7,6 +7,7 @@ from unisono.engine.totem.acknowledgements import Acknowledgements
 from unisono.engine.totem.admission import Admission
 from unisono.engine.totem.delivery import Delivery
 from unisono.engine.totem.gaps import Gaps
+from unisono.engine.totem.loans import Loans
 from unisono.engine.totem.machine import Totem
 from unisono.engine.totem.merge_detect import MergeDetector
 from unisono.engine.totem.ordering import Ordering
@@ -195,5 +196,71 @@ CARGO: Final = (
         "accept",
         "for message in messages:",
         "for message, message.seq in zip(messages, [each.seq for each in messages][::-1]):",
+    ),
+)
+LOANS: Final = (
+    Mutant(
+        "loan-copy-accepted",
+        "A copy of a loan is accepted after its right has moved on.",
+        Loans,
+        "accept",
+        "loan.seq == store.aru == store.high",
+        "store.aru == store.high",
+    ),
+    Mutant(
+        "loan-after-recall",
+        "A loan is accepted although the recall has passed.",
+        Loans,
+        "_is_current",
+        " and seq_less(visit, loan.visit)",
+        "",
+    ),
+    Mutant(
+        "borrower-keeps-the-right",
+        "A borrower goes on sending after it has lent the right on.",
+        TokenHold,
+        "try_lend",
+        "self.token = None",
+        "self.token = token if self._loans.role is Role.BORROWER else None",
+    ),
+    Mutant(
+        "recall-ends-early",
+        "The recall ends before it has passed every member.",
+        Loans,
+        "begin_recall",
+        "len(self._ordering.members) - 1",
+        "len(self._ordering.members) - 3",
+    ),
+    Mutant(
+        "recall-ends-at-former-borrower",
+        "The recall ends at a member that has lent the right on.",
+        Loans,
+        "on_token",
+        "self.role is not Role.NONE",
+        "self.role is not Role.NONE or self._stand_in",
+    ),
+    Mutant(
+        "recall-learns-nothing",
+        "The recall does not learn of the messages that borrowers have numbered.",
+        Ordering,
+        "catch_up",
+        "token.seq = store.high",
+        "pass",
+    ),
+    Mutant(
+        "recall-skips-the-aru",
+        "The recall passes a member without lowering the aru.",
+        Ordering,
+        "catch_up",
+        "self.update_aru(token, store)",
+        "store.aru == token.seq and self.update_aru(token, store)",
+    ),
+    Mutant(
+        "lender-never-recalls",
+        "The lender keeps the token for good.",
+        TokenHold,
+        "release",
+        "self.forward(self._loans.begin_recall(store), now)",
+        "pass",
     ),
 )

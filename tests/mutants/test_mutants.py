@@ -12,11 +12,13 @@ from tests.mutants.fencing import RULES
 from tests.mutants.intruders import INTRUDERS
 from tests.mutants.membership import CONSENSUS_TIMEOUT, JOIN_NOT_REPEATED
 from tests.mutants.mutant import Mutant, SnippetMismatch
-from tests.mutants.ordering import CARGO
+from tests.mutants.ordering import CARGO, LOANS
 from tests.mutants.replication import REPLICATION
 from tests.mutants.search import CRASH_KINDS, is_caught, is_caught_in_conversation, run_with_mutant
 from tests.simulation.script import run_script
+from tests.simulation.turn_taking import run_turns
 from unisono.engine.totem.context import Timers
+from unisono.testing.simulator.checkers import Violation
 
 RECORDED = {result.mutant: result for result in results.load()}
 FALLBACK_SEEDS = range(1, 101)
@@ -29,7 +31,7 @@ def test_mutant_names_are_unique() -> None:
 def test_every_mutant_applies() -> None:
     """A stale snippet raises SnippetMismatch. Only the slow tests run the mutated code."""
     store = *REPLICATION, *INTRUDERS
-    for mutant in (*MUTANTS.values(), *AIS, *AIS_GROUP, *CARGO, *CUTS, *RULES, *store):
+    for mutant in (*MUTANTS.values(), *AIS, *AIS_GROUP, *CARGO, *LOANS, *CUTS, *RULES, *store):
         with mutant.applied():
             pass
 
@@ -79,6 +81,20 @@ def test_mutant_is_caught_by_scenario(mutant: Mutant, scenario: str) -> None:
 @pytest.mark.parametrize("mutant", CARGO, ids=lambda mutant: mutant.name)
 def test_cargo_mutant_is_caught(mutant: Mutant) -> None:
     assert is_caught_in_conversation(mutant, range(500))
+
+
+@pytest.mark.mutant
+@pytest.mark.long
+@pytest.mark.parametrize("mutant", LOANS, ids=lambda mutant: mutant.name)
+def test_loan_mutant_is_caught(mutant: Mutant) -> None:
+    for seed in range(300):
+        try:
+            with mutant.applied():
+                run_turns(seed)
+        except (Violation, AssertionError):  # the latter if the ring has stopped or changed
+            run_turns(seed)  # it must pass without the mutant
+            return
+    pytest.fail("the mutant survived")
 
 
 EXPIRED = Mutant(

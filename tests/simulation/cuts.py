@@ -16,7 +16,7 @@ from tests.simulation.checkers.cuts import (
     StableMajority,
 )
 from tests.simulation.clients import SimulatedIpc, ipc_of
-from tests.simulation.gray.clients import Probe
+from tests.simulation.gray.clients import Probe, poll_probes
 from unisono._base.ids import MS, NodeId
 from unisono.engine.services import ServiceManager
 from unisono.testing.simulator.checkers import Checker, Violation, group_checkers, ring_checkers
@@ -51,8 +51,9 @@ def has_majority(count: int, cuts: Sequence[Cut]) -> bool:
 class _Writers:
     """A probe on every node. The ring may keep a broken pair only as long as it can deliver."""
 
-    def __init__(self, cluster: CampaignCluster) -> None:
+    def __init__(self, cluster: CampaignCluster, *, in_turn: bool) -> None:
         self._cluster = cluster
+        self._in_turn = in_turn
         self._probes = {
             node: Probe(ipc_of(cluster, node), cluster.payload_generator) for node in cluster.nodes
         }
@@ -63,8 +64,7 @@ class _Writers:
         """Write for this long, and return the nodes that have committed."""
         self._served = set()
         for _ in range(duration_ns // _WRITE_NS):
-            for probe in self._probes.values():
-                probe.poll()
+            poll_probes(self._probes.values(), self._cluster.scheduler, in_turn=self._in_turn)
             self._cluster.run_until(self._cluster.now + _WRITE_NS)
         return {*self._served}
 
@@ -75,7 +75,7 @@ class _Writers:
 
 
 def run_cuts(
-    count: int, cuts: Sequence[Cut], *, is_secure: bool, overlap_ns: int = 0
+    count: int, cuts: Sequence[Cut], *, is_secure: bool, overlap_ns: int = 0, in_turn: bool = False
 ) -> CampaignCluster:
     """Form a ring, apply the cuts and heal them, checking each phase. Raises Violation.
 
@@ -114,7 +114,7 @@ def run_cuts(
     cluster.run_until(cluster.now + settings.token_timeout_ns)
     for source, target in cuts:
         cluster.cut_one_way(source, target)
-    writers = _Writers(cluster)
+    writers = _Writers(cluster, in_turn=in_turn)
     writers.run(STABILISE_TIMEOUTS * timeouts)
     served = writers.run(timeouts)
     if must_serve and 2 * len(served) <= count:

@@ -33,6 +33,7 @@ from unisono._base.ids import MS, NodeId
 from unisono.engine.config.settings import RingSettings, TransportSettings
 from unisono.engine.core import Services
 from unisono.engine.services import ServiceManager
+from unisono.engine.totem.loans import LOAN_MEMBERS_MIN
 from unisono.testing.simulator import trace
 from unisono.testing.simulator.checkers import Checker, Violation, group_checkers, ring_checkers
 from unisono.testing.simulator.cluster import engine_settings
@@ -113,9 +114,11 @@ def run_plan(
 
 def _build(plan: Plan, checkers: Sequence[Checker]) -> CampaignCluster:
     if plan.stack == GRAY:
-        return gray_cluster(
+        gray = gray_cluster(
             plan.nodes, plan.deployment, seed=plan.seed, options=plan.quiet, checkers=checkers
         )
+        gray.probes_in_turn = len(plan.nodes) >= LOAN_MEMBERS_MIN and plan.seed % 2 == 0
+        return gray
     expected_votes: dict[NodeId, int] = {}
     transports: dict[NodeId, TransportSettings] = {}
 

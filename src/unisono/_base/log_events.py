@@ -199,6 +199,10 @@ class LogEvent(IntEnum):
     TOKEN_LOADED = 910
     WINDOW_REDUCED = 911
     MESSAGE_SLICED = 912
+    TOKEN_KEPT_MOVING = 913
+    TOKEN_LENT = 914
+    TOKEN_RECALLED = 915
+    LOAN_LOST = 916
 
 
 @event
@@ -507,6 +511,10 @@ LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
     LogEvent.TOKEN_LOADED: LogMessage(_TRACE, "TOTEM", "Token starts carrying at sequence {a}"),
     LogEvent.WINDOW_REDUCED: LogMessage(_TRACE, "TOTEM", "Congestion window reduced to {a} bytes"),
     LogEvent.MESSAGE_SLICED: LogMessage(_TRACE, "TOTEM", "Retransmitting message {a} in slices"),
+    LogEvent.TOKEN_KEPT_MOVING: LogMessage(_TRACE, "TOTEM", "Token keeps moving at sequence {a}"),
+    LogEvent.TOKEN_LENT: LogMessage(_TRACE, "TOTEM", "Token lent to node {a} at sequence {b}"),
+    LogEvent.TOKEN_RECALLED: LogMessage(_TRACE, "TOTEM", "Lent token recalled at sequence {a}"),
+    LogEvent.LOAN_LOST: LogMessage(_TRACE, "TOTEM", "Recall found no borrower at sequence {a}"),
     LogEvent.JOIN_HEARD: LogMessage(
         _TRACE, "TOTEM", "Join message from node {a}, ring sequence {b}"
     ),

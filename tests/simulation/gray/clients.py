@@ -3,13 +3,15 @@
 Each is polled periodically and reconnects when its daemon has restarted.
 """
 
+from collections.abc import Iterable
 from typing import Final
 
 from tests.simulation.clients import SimulatedClient, SimulatedIpc
 from tests.simulation.payloads import PayloadGenerator
-from unisono._base.ids import SECOND
+from unisono._base.ids import MS, SECOND
 from unisono._base.limits import KIB
 from unisono.testing.simulator import trace
+from unisono.testing.simulator.scheduler import Scheduler
 
 PROBE_BYTES: Final = 2_000
 """The size of a probe, which needs full-sized packets and therefore a correct path MTU."""
@@ -18,6 +20,8 @@ BULK_MESSAGES: Final = 48
 """The length of a greedy burst, which far exceeds the backlog that `READER_BOUNDS` allows."""
 BULK_POLLS: Final = 20
 """The number of polls between two bursts, which limits the cost of a run."""
+TURN_NS: Final = 7 * MS
+"""The time between probes that write in turn, in which the token comes to rest."""
 FOREVER_NS: Final = 86_400 * SECOND
 
 
@@ -60,6 +64,15 @@ class Probe:
     def on_commit(self) -> None:
         """Record that the outcome of the last message is known."""
         self._waiting = None
+
+
+def poll_probes(probes: Iterable[Probe], scheduler: Scheduler, *, in_turn: bool) -> None:
+    """Let the probes write at once, which makes the token rotate, or in turn, which has it lent."""
+    for index, probe in enumerate(probes):
+        if in_turn:
+            scheduler.after(index * TURN_NS, probe.poll)
+        else:
+            probe.poll()
 
 
 class GreedyClient:

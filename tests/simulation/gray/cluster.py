@@ -9,7 +9,7 @@ from tests.simulation.campaign_cluster import LinkedCampaignCluster
 from tests.simulation.checkers import availability_checkers
 from tests.simulation.checkers.availability import RETURN_NS, Bounds
 from tests.simulation.clients import SimulatedIpc, ipc_of
-from tests.simulation.gray.clients import Probe
+from tests.simulation.gray.clients import Probe, poll_probes
 from tests.simulation.gray.deployment import CONFIG_VERSION, Deployment
 from tests.simulation.gray.fault import GrayFault, parse_fault
 from tests.simulation.gray.injector import Injector
@@ -47,6 +47,7 @@ class GrayCluster(LinkedCampaignCluster):
         self.ipc = {node: SimulatedIpc(host) for node, host in self.nodes.items()}
         self.probes = {node: Probe(ipc_of(self, node), self.payload_generator) for node in node_ids}
         """The nodes that write. The availability checkers need all of them."""
+        self.probes_in_turn = False
         self._injector = Injector(self, self._set_stale)
         self._oracle = Oracle(node_ids, deployment.links, self.bounds)
         self._is_polling = True
@@ -140,8 +141,7 @@ class GrayCluster(LinkedCampaignCluster):
                 if len(self.meter.members(node)) > 1:
                     self._oracle.forget(_down(node))
         self._report_health()
-        for probe in self.probes.values():
-            probe.poll()
+        poll_probes(self.probes.values(), self.scheduler, in_turn=self.probes_in_turn)
         self._injector.poll_clients()
 
     def _report_health(self) -> None:

@@ -21,7 +21,7 @@ from tests.simulation.checkers.splits import (
     TwoQuorateSides,
 )
 from tests.simulation.clients import ipc_of
-from tests.simulation.gray.clients import Probe
+from tests.simulation.gray.clients import Probe, poll_probes
 from tests.simulation.gray.fault import GrayFault
 from tests.simulation.gray.injector import Injector
 from tests.simulation.gray.meter import Meter
@@ -47,10 +47,11 @@ OBSERVATION_NS: Final = 8 * SECOND
 class Run:
     """One run. `execute` raises Violation if the cluster breaks a promise."""
 
-    def __init__(self, plan: Plan, *, may_stall: bool = False) -> None:
+    def __init__(self, plan: Plan, *, may_stall: bool = False, in_turn: bool = False) -> None:
         """Prepare the run. With `may_stall`, service is required only after the repairs."""
         self._plan = plan
         self._may_stall = may_stall
+        self._in_turn = in_turn
         self._sides = TwoQuorateSides()
         has_device = DEVICE in plan.files[0].deployment.quorum
         faults = [step.begin for step in plan.steps if step.begin]
@@ -327,8 +328,8 @@ class Run:
         self._announce()
         if self._arbiter:
             self._arbiter.poll()
-        for node in self._writers:
-            self._probes[node].poll()
+        probes = [self._probes[node] for node in self._writers]
+        poll_probes(probes, self.cluster.scheduler, in_turn=self._in_turn)
 
     def _on_notified(self, fact: QuorumNotified) -> None:
         before = self._views.get(fact.process.node, fact)

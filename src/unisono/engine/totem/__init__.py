@@ -29,7 +29,8 @@ Invariants
 
 1. A sequence number names one message of its ring. Only the next token of the current ring starts a
    visit (`TokenIntake.on_token`, `Ordering.is_next`), and a ring gets one token
-   (`Recovery.first_token`).
+   (`Recovery.first_token`). While the token is held, at most one member has the right to send
+   (`Loans.accept`), and no visit starts until a recall has ended that right (`Loans.on_token`).
 2. Messages are delivered in sequence. A safe one waits until every member has it
    (`Delivery.deliver`) or the ring ends (`Delivery.deliver_transitional`). None is discarded while
    a member may request it (`Ordering.visit`).
@@ -53,7 +54,8 @@ The modules
   `commit`, `recovery`, `installation` and `departure`.
 * A visit: `token_intake` checks the token, `token_visit` runs the visit, and `ordering` does its
   work. `token_hold` then keeps the token, or `token_sender` passes it on. `flow_control` limits
-  the packets that a node sends meanwhile, and `congestion` the bytes.
+  the packets that a node sends meanwhile, and `congestion` the bytes. `token_requests` gets the
+  token moving again, or asks for a loan.
 * A message: `send_queues` and `totempg` pack it, `reception` puts it into a `sort_queue`, and
   `delivery` hands it over. If it is lost, `gaps` requests it and `retransmission` answers.
 
@@ -64,7 +66,8 @@ Those marked (C) are Corosync's too. Most of the others apply only without Coros
 
 * 5: an idle token is held instead of circulating (C), and by the last sender (`token_hold`). A busy
   one may wait for more messages (`batching`), or carry them (`cargo`). On a small ring it keeps
-  moving for a while only if the sender keeps changing (`turns`).
+  moving for a while only if the sender keeps changing (`turns`). On a larger one, the right to
+  send is lent to the member that asks, while the token stays (`loans`).
 * 5.2: a gap is requested only after several visits (C), and then with back-off (`gaps`). Members
   take turns to answer (`retransmission`), in pieces if need be (`slices`).
 * 5.2: a message may become safe without two rotations (`acknowledgements`). Corosync members
@@ -102,7 +105,7 @@ Words
   *installing* until the token shows that all members have (`Membership.is_installing`).
 * *Incarnation*: one run of a node's daemon.
 
-`leases` and `excluded_nodes` define their own words.
+`leases`, `loans` and `excluded_nodes` define their own words.
 """
 
 from unisono.engine.totem.context import Input, State

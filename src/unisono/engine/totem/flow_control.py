@@ -102,6 +102,11 @@ class FlowControl:
         if self._all_unisono:  # a Corosync member would underflow when it subtracts its share
             token.backlog = self.my_pbl
 
+    def add_shares(self, token: Token, stand_in: Token) -> None:
+        """Move to `token` what `count` has added to the stand-in of a loan."""
+        token.fcc = min(U32_MAX, token.fcc + stand_in.fcc)
+        token.backlog = min(U32_MAX, token.backlog + stand_in.backlog)
+
     def count(self, token: Token, sent: int, backlog: int) -> None:
         """Replace our shares of the token's fcc and backlog (fcc_token_update in Corosync)."""
         if sent != self.my_trc:

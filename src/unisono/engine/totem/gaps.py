@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from unisono._base.ids import MS, Nanos, seq_distance, seq_less
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.limits import RTR_ENTRIES_MAX
-from unisono.engine.totem.context import Context
+from unisono.engine.totem.context import NEVER, Context
 from unisono.engine.totem.sort_queue import SortQueue
 from unisono.engine.totem.wire import Rtr, Token
 
@@ -34,7 +34,9 @@ class _Request(NamedTuple):
 class Gaps:
     """The messages that this node is missing, and for how long it has been."""
 
-    __slots__ = ("_context", "_fail_count", "_fail_since", "_last_requests", "_miss_counts")
+    __slots__ = (
+        "_context", "_fail_count", "_fail_since", "_last_requests", "_miss_counts", "last_loss_at",
+    )  # fmt: skip
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -45,6 +47,8 @@ class Gaps:
         """The visits since the token's aru last moved, while a member is holding it down."""
         self._fail_since = 0
         """When that count was last 0."""
+        self.last_loss_at = -NEVER
+        """When the token last showed that a member had lacked a message for a whole rotation."""
 
     def reset(self, now: Nanos) -> None:
         """Record that no message is missing."""
@@ -106,6 +110,7 @@ class Gaps:
         """
         if token.aru == last_aru and token.aru_addr != 0:
             self._fail_count += 1
+            self.last_loss_at = now
         else:
             self._fail_count = 0
             self._fail_since = now

@@ -210,6 +210,11 @@ class Ordering:
     def _is_plausible(self, token: Token, store: SortQueue) -> bool:
         """Return True if members that observe the window can have produced `token`."""
         seq = token.seq
+        if token.recall_hops:
+            if token.recall_hops >= len(self.members) or self.recovery is not None:
+                return False
+            if seq_less(seq, store.high):
+                return (store.high - token.aru) & SEQ_MASK <= STORED_MESSAGES_MAX
         return (
             (seq - store.released) & SEQ_MASK <= 2 * STORED_MESSAGES_MAX
             and (seq - token.aru) & SEQ_MASK <= STORED_MESSAGES_MAX  # implies aru <= seq
@@ -280,6 +285,24 @@ class Ordering:
             self._gaps.reset(now)
             return None
         return self._judge_progress(token, previous_aru, now)
+
+    def pass_recall(self, token: Token, store: SortQueue) -> None:
+        """Do the part of a visit that needs no right to send; see `loans`.
+
+        The aru must pass no member unchecked, or a message that this one lacks could become safe.
+        """
+        self.last_aru = token.aru
+        self.seq_unchanged = 0
+        self.catch_up(token, store)
+        self.token_seq = token.token_seq
+        token.token_seq = (token.token_seq + 1) & SEQ_MASK
+
+    def catch_up(self, token: Token, store: SortQueue) -> None:
+        """Tell a token of the messages that were numbered without it, and of our backlog."""
+        if seq_less(token.seq, store.high):
+            token.seq = store.high
+        self.update_aru(token, store)
+        self.flow.count(token, self.flow.my_trc, self.backlog())
 
     def _judge_progress(self, token: Token, previous_aru: int, now: Nanos) -> Input | None:
         """Return the input for `Ring` if recovery is complete, or if the ring is stuck."""

@@ -8,6 +8,7 @@ from unisono._base.log_events import Log, LogEvent
 from unisono.engine.totem.acknowledgements import Acknowledgements
 from unisono.engine.totem.context import Context, Timer
 from unisono.engine.totem.delivery import Delivery
+from unisono.engine.totem.loans import Loans, Role
 from unisono.engine.totem.membership import Membership
 from unisono.engine.totem.ordering import Ordering
 from unisono.engine.totem.slices import Slices
@@ -23,8 +24,8 @@ class Reception:
     """Stores the current ring's messages as they arrive, and delivers them as soon as it may."""
 
     __slots__ = (
-        "_acks", "_context", "_deadlines", "_delivery", "_hold", "_membership", "_ordering",
-        "_sender", "_slices",
+        "_acks", "_context", "_deadlines", "_delivery", "_hold", "_loans", "_membership",
+        "_ordering", "_sender", "_slices",
     )  # fmt: skip
 
     def __init__(
@@ -38,6 +39,7 @@ class Reception:
         sender: TokenSender,
         hold: TokenHold,
         acks: Acknowledgements,
+        loans: Loans,
     ) -> None:
         self._context = context
         self._deadlines = context.timers.deadlines
@@ -48,6 +50,7 @@ class Reception:
         self._sender = sender
         self._hold = hold
         self._acks = acks
+        self._loans = loans
 
     def on_mcast(self, message: Mcast, now: Nanos) -> None:
         """Store a message of the current ring and deliver whatever is now in order."""
@@ -65,6 +68,12 @@ class Reception:
         if message.guarantee == SAFE_WITH_ACKS and not seq_less(store.aru, message.seq):
             self._acks.acknowledge(message, store)
         self._delivery.deliver(store)
+        loans = self._loans
+        if loans.role is Role.LENDER:
+            self._hold.on_borrowed_message(store, now)
+        if loans.asked and loans.asked != message.system_from:
+            # Another member was first. Only a rotation serves those that compete in a fair order.
+            self._deadlines[Timer.TOKEN_REQUEST] = 0
         if store.aru != store.high and ordering.is_optimized and not sender.is_requested:
             # An earlier message is lost or late, and only the token can request it.
             due = min(self._deadlines[Timer.TOKEN_REQUEST], now + REQUEST_AFTER_NS)
@@ -98,5 +107,5 @@ class Reception:
         if store is None:
             return
         has_advanced = self._acks.receive(ack, store)
-        if has_advanced and self._hold.token is not None:
+        if has_advanced and (self._hold.token is not None or self._loans.role is Role.LENDER):
             self._hold.extend(store, now)

@@ -2,13 +2,14 @@
 
 from typing import Final
 
-from unisono._base.ids import MS, Buffer, Nanos, seq_less
+from unisono._base.ids import MS, Buffer, Nanos, NodeId, seq_less
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.ring_interface import Delivered, SendAll
 from unisono.engine.totem.acknowledgements import ACK_TIMEOUT_NS, Acknowledgements
 from unisono.engine.totem.batching import Batching
 from unisono.engine.totem.context import NEVER, Context, Effect, Timer
 from unisono.engine.totem.delivery import Delivery
+from unisono.engine.totem.loans import Loans, Role
 from unisono.engine.totem.membership import Membership
 from unisono.engine.totem.ordering import Ordering
 from unisono.engine.totem.sort_queue import SortQueue
@@ -17,6 +18,7 @@ from unisono.engine.totem.wire import (
     AGREED,
     LENGTH_BYTES,
     PREFIX_BYTES,
+    Loan,
     Token,
     encode_single_header,
 )
@@ -37,15 +39,16 @@ class TokenHold:
     Our own holds are always short enough that the previous member does not retransmit the token.
 
     Attributes:
-        token: The token while this node holds it, otherwise None.
+        token: The token while this node holds it and may send, otherwise None. A borrower holds a
+            stand-in, and a lender nothing; see `loans`.
         held_since: When the current hold began.
-        sent: The number of packets sent during the current hold.
+        sent: The number of packets sent during the current hold, by any member.
         idle_rotations: Consecutive idle rotations, each of which doubles the next hold.
     """
 
     __slots__ = (
-        "_acks", "_batching", "_context", "_deadlines", "_delivery", "_membership", "_ordering",
-        "_sender", "held_since", "idle_rotations", "sent", "token",
+        "_acks", "_batching", "_context", "_deadlines", "_delivery", "_loans", "_membership",
+        "_ordering", "_sender", "held_since", "idle_rotations", "sent", "token",
     )  # fmt: skip
 
     def __init__(
@@ -58,6 +61,7 @@ class TokenHold:
         sender: TokenSender,
         acks: Acknowledgements,
         batching: Batching,
+        loans: Loans,
     ) -> None:
         self._context = context
         self._deadlines = context.timers.deadlines
@@ -67,6 +71,7 @@ class TokenHold:
         self._sender = sender
         self._acks = acks
         self._batching = batching
+        self._loans = loans
         self.token: Token | None = None
         self.held_since = 0
         self.sent = 0
@@ -92,9 +97,19 @@ class TokenHold:
         if duration_ns and not self._sender.wanted_by:
             self._begin_hold(token, duration_ns, now)
         else:
-            self.token = None
-            self._deadlines[Timer.HOLD] = NEVER
-            self._sender.forward(token, now)
+            self.forward(token, now)
+
+    def forward(self, token: Token, now: Nanos) -> None:
+        """Send the token to the next member, which ends any hold."""
+        self.token = None
+        self._deadlines[Timer.HOLD] = NEVER
+        self._sender.forward(token, now)
+
+    @property
+    def has_real_token(self) -> bool:
+        """Whether the token waits here, lent or not, and `release` would forward it."""
+        role = self._loans.role
+        return role is Role.LENDER or (role is Role.NONE and self.token is not None)
 
     @property
     def is_kept_for_leave(self) -> bool:
@@ -112,12 +127,69 @@ class TokenHold:
         self._deadlines[Timer.RETRANSMIT] = NEVER
 
     def release(self, now: Nanos) -> None:
-        """Forward the token if this node is holding it."""
+        """End this node's part in the hold, if it has one."""
+        store = self._ordering.store
+        if store is None:
+            return
+        if self._loans.role is Role.LENDER:
+            self.forward(self._loans.begin_recall(store), now)
+        elif self._loans.role is Role.BORROWER:
+            self._finish_loan(store, now)
+        elif self.token is not None:
+            self.forward(self.token, now)
+
+    def _finish_loan(self, store: SortQueue, now: Nanos) -> None:
+        """Stop using a loan. The lender sees for itself when the window or the time is up."""
+        self.token = None
+        self._deadlines[Timer.HOLD] = NEVER
+        self._loans.role = Role.FINISHED
+        if (
+            self._ordering.needs_token
+            or store.has_unsafe(store.high)
+            or self._membership.is_leaving
+        ):
+            self._sender.cancel_hold(now)
+
+    def try_lend(self, node: NodeId, now: Nanos) -> bool:
+        """Lend the held token to `node`, or return False if there is none or it has to rotate."""
+        self.send_queued(now)
         token = self.token
-        if token is not None:
-            self.token = None
+        store = self._ordering.store
+        if token is None or store is None or not self._loans.is_allowed:
+            return False
+        allowance = self._ordering.flow.remaining_during_hold(token, self.sent)
+        if allowance <= 0 or store.has_unsafe(token.seq):
+            return False
+        self.token = None
+        self._loans.lend(token, node, allowance)
+        if self._loans.role is Role.LENDER:
+            self.extend(store, now)
+        else:
             self._deadlines[Timer.HOLD] = NEVER
-            self._sender.forward(token, now)
+        return True
+
+    def on_loan(self, loan: Loan, now: Nanos) -> None:
+        """Send the queued messages with a loan, and go on holding it."""
+        store = self._ordering.store
+        if store is None or loan.sender not in self._ordering.members:
+            return
+        token = self._loans.accept(loan, store)
+        if token is None:
+            return
+        self.token = token
+        self.sent = max(0, self._ordering.flow.window - loan.allowance)
+        if self._loans.role is Role.BORROWER:
+            self.held_since = now
+        self.send_queued(now)
+        if not self._ordering.needs_token:
+            self._deadlines[Timer.TOKEN_REQUEST] = NEVER
+
+    def on_borrowed_message(self, store: SortQueue, now: Nanos) -> None:
+        """As the lender, extend or end the hold as if this node had sent the message."""
+        if self._loans.is_used_up(store):
+            self.release(now)
+        else:
+            self.extend(store, now)
 
     def extend(self, store: SortQueue, now: Nanos) -> None:
         """Keep holding the token for further messages or for acknowledgements."""

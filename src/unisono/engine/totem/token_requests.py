@@ -1,20 +1,20 @@
-"""Requests for a token that another member may be holding: Corosync's hold cancels.
+"""Requests for a token that another member may be holding: Corosync's hold cancels, and loans.
 
-A request costs every member a datagram, so none is sent while the token will come by itself.
+A hold cancel costs every member a datagram, so none is sent while the token will come by itself.
 """
 
 from typing import Final
 
 from unisono._base.ids import MS, Nanos, NodeId
-from unisono.engine.ring_interface import SendAll
 from unisono.engine.totem.acknowledgements import Acknowledgements
 from unisono.engine.totem.batching import BATCH_INTERVAL_NS, Batching
 from unisono.engine.totem.context import Context, Timer
+from unisono.engine.totem.loans import Loans, Role
 from unisono.engine.totem.membership import Membership
 from unisono.engine.totem.ordering import Ordering
 from unisono.engine.totem.token_hold import TokenHold
 from unisono.engine.totem.token_sender import RETRANSMIT_MIN_NS, TokenSender
-from unisono.engine.totem.wire import HoldCancel, Token, encode_hold_cancel
+from unisono.engine.totem.wire import Token
 
 RETURN_WAIT_NS_MIN: Final = 4 * MS
 RETURN_WAIT_NS_MAX: Final = 100 * MS
@@ -27,8 +27,8 @@ class TokenRequests:
     """Asks for the token when this node needs it, and gives it up when another member does."""
 
     __slots__ = (
-        "_acks", "_batching", "_context", "_deadlines", "_hold", "_membership", "_ordering",
-        "_sender",
+        "_acks", "_batching", "_context", "_deadlines", "_hold", "_loans", "_membership",
+        "_ordering", "_sender",
     )  # fmt: skip
 
     def __init__(
@@ -41,6 +41,7 @@ class TokenRequests:
         hold: TokenHold,
         acks: Acknowledgements,
         batching: Batching,
+        loans: Loans,
     ) -> None:
         self._context = context
         self._deadlines = context.timers.deadlines
@@ -50,9 +51,13 @@ class TokenRequests:
         self._hold = hold
         self._acks = acks
         self._batching = batching
+        self._loans = loans
 
-    def request_token(self, now: Nanos) -> None:
-        """Send a hold cancel if another member may be holding the token, once per rotation."""
+    def request_token(self, now: Nanos, *, may_borrow: bool = False) -> None:
+        """Send a hold cancel if another member may be holding the token, once per rotation.
+
+        With `may_borrow`, a loan will do. The hold cancel then follows only if none comes.
+        """
         ordering = self._ordering
         sender = self._sender
         context = self._context
@@ -66,27 +71,38 @@ class TokenRequests:
             if now < due and not self._acks.is_token_held:
                 self._deadlines[Timer.TOKEN_REQUEST] = due
                 return
+            if may_borrow and self._loans.try_ask(store, now):
+                self._deadlines[Timer.TOKEN_REQUEST] = now + self._return_wait_ns()
+                return
+            if self._loans.role is Role.LENDER:
+                self._hold.release(now)
         elif (
             store.ring.rep == context.me
             or ordering.seq_unchanged < context.settings.seqno_unchanged_const
         ):
             return  # beside Corosync, only the representative of an idle ring holds the token
-        sender.expect_token(now)
-        sender.is_requested = True
-        ordering.seq_unchanged = 0
-        context.counters["hold_cancels_sent"] += 1
-        context.effects.append(SendAll([encode_hold_cancel(HoldCancel(store.ring, context.me))]))
+        sender.cancel_hold(now)
 
     def _request_delay_ns(self) -> int:
         """Return how long after its departure the token can be expected back without a request."""
         if self._batching.is_active:
             return 2 * BATCH_INTERVAL_NS
-        ordering = self._ordering
-        if not (ordering.sent_bytes or ordering.cargo.was_loaded or self._sender.keeps_moving):
-            return 0
-        # No member holds the token on the rotation that follows our messages, a cargo or the mark.
+        sender = self._sender
+        will_return = sender.follows_burst or sender.keeps_moving or self._ordering.cargo.was_loaded
+        return self._return_wait_ns() if will_return else 0
+
+    def _return_wait_ns(self) -> int:
+        """Return how long to wait for a token or a loan that should be under way."""
         wait = RETURN_WAIT_ROTATIONS * self._sender.rotation_ns
         return min(max(wait, RETURN_WAIT_NS_MIN), RETURN_WAIT_NS_MAX)
+
+    def on_loan_request(self, node: NodeId, now: Nanos) -> None:
+        """Lend the token if it is held here, or else treat the request as a hold cancel."""
+        if node == self._context.me or node not in self._ordering.members:
+            return
+        is_lent = self._hold.try_lend(node, now)
+        if not is_lent:
+            self.on_hold_cancel(node, now)
 
     def on_hold_cancel(self, node: NodeId, now: Nanos) -> None:
         """Handle another member's request for the token."""
@@ -96,9 +112,8 @@ class TokenRequests:
         # The request is sent only once and may arrive before the token does, so remember it.
         if node in ordering.members:
             self._sender.wanted_by.add(node)
-        if self._hold.token is not None:
-            self._hold.release(now)
-        elif self._batching.token is not None:
+        self._hold.release(now)
+        if self._batching.token is not None:
             self._deadlines[Timer.BATCH] = now
 
     def on_duplicate_token(self, token: Token, now: Nanos) -> None:
@@ -113,10 +128,10 @@ class TokenRequests:
             return
         if self._batching.token is not None:
             return  # the next token is already here and will be forwarded shortly
-        if self._hold.token is None:
-            self._sender.retransmit(now)
-        else:
+        if self._hold.has_real_token:
             self._hold.release(now)
+        else:
+            self._sender.retransmit(now)
 
     def on_retransmit_timer(self, now: Nanos) -> None:
         """Retransmit the token, and end a hold that outlasts our timeouts.

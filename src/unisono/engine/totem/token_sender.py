@@ -11,15 +11,17 @@ from unisono._base.ids import (
     seq_less,
 )
 from unisono._base.log_events import Log, LogEvent
-from unisono.engine.ring_interface import SendTo
+from unisono.engine.ring_interface import SendAll, SendTo
 from unisono.engine.totem.context import NEVER, Context, Timer
 from unisono.engine.totem.membership import Membership
 from unisono.engine.totem.ordering import Ordering
 from unisono.engine.totem.sort_queue import SortQueue
 from unisono.engine.totem.wire import (
+    HoldCancel,
     Mcast,
     Token,
     decode,
+    encode_hold_cancel,
     encode_token,
 )
 
@@ -49,7 +51,8 @@ class TokenSender:
             hold.
         forms_quickly: Whether the commit token has passed no Corosync member. Such a member would
             take an early copy for the sign to start the ring.
-        keeps_moving: Whether the token left here marked so, and has not returned yet.
+        follows_burst: Whether the token left here after our new messages, and has not returned yet.
+        keeps_moving: Whether it left marked so or as a recall, and has not returned yet.
         retransmits: How often the token has been retransmitted since the last visit.
         is_requested: Whether this node has sent a hold cancel since the last visit.
         wanted_by: Members that have requested the token since we last forwarded it, and have not
@@ -60,8 +63,9 @@ class TokenSender:
 
     __slots__ = (
         "_context", "_deadlines", "_last_sent", "_membership", "_must_return", "_ordering",
-        "_rotations", "_timeout_ns", "forms_quickly", "forwarded_at", "is_requested",
-        "keeps_moving", "needed_by", "retransmits", "rotation_ns", "silent_since", "wanted_by",
+        "_rotations", "_timeout_ns", "follows_burst", "forms_quickly", "forwarded_at",
+        "is_requested", "keeps_moving", "needed_by", "retransmits", "rotation_ns", "silent_since",
+        "wanted_by",
     )  # fmt: skip
 
     def __init__(self, context: Context, membership: Membership, ordering: Ordering) -> None:
@@ -82,6 +86,7 @@ class TokenSender:
         self.forwarded_at = 0
         self.rotation_ns = 0
         self.forms_quickly = False
+        self.follows_burst = False
         self.keeps_moving = False
         self.is_requested = False
         self.wanted_by: set[NodeId] = set()
@@ -91,6 +96,7 @@ class TokenSender:
         """Reset the timeout for a new ring, whose rotation time is not known yet."""
         self._timeout_ns = self._context.settings.token_retransmit_ns
         self._rotations.clear()
+        self.follows_burst = False
         self.keeps_moving = False
         self.rotation_ns = 0
 
@@ -98,12 +104,15 @@ class TokenSender:
         """Stop retransmitting the current ring's token."""
         self._last_sent = None
 
-    def on_token(self, interval_ns: int) -> None:
+    def on_token(self, interval_ns: int, now: Nanos) -> None:
         """Clear our token request and adapt the timeout to the latest rotation.
 
         The token may have been held on its way, so the `interval_ns` since its last visit is only
         an upper bound. If we retransmitted, the timeout may have been too short and may grow.
         """
+        if self.follows_burst:
+            self.rotation_ns = now - self.forwarded_at
+        self.follows_burst = False
         self._rotations.append(interval_ns)
         timeout = self._timeout_ns
         if self.retransmits:
@@ -127,7 +136,8 @@ class TokenSender:
         me = self._context.me
         token.sender = me
         self.forwarded_at = now
-        self.keeps_moving = token.keeps_moving
+        self.follows_burst = self._ordering.sent_bytes > 0
+        self.keeps_moving = token.keeps_moving or token.recall_hops > 0
         self.needed_by, self.wanted_by = self.wanted_by, self.needed_by
         self.wanted_by.clear()
         store = self._ordering.store
@@ -173,6 +183,18 @@ class TokenSender:
             self._last_sent = SendTo(last.target, encode_token(token))
         self._arm_retransmit(now)
 
+    def cancel_hold(self, now: Nanos) -> None:
+        """Ask all members to release the token and pass it on, once per rotation."""
+        if self.is_requested:
+            return
+        context = self._context
+        self.expect_token(now)
+        self.is_requested = True
+        self._ordering.seq_unchanged = 0
+        context.counters["hold_cancels_sent"] += 1
+        cancel = HoldCancel(self._membership.ring, context.me)
+        context.effects.append(SendAll([encode_hold_cancel(cancel)]))
+
     def expect_token(self, now: Nanos) -> None:
         """Shorten the retransmit timeout, because a member has just requested the token."""
         due = self._deadlines[Timer.RETRANSMIT]
@@ -214,7 +236,7 @@ class TokenSender:
         carrying and which may have filled a queue on its way.
         """
         ordering = self._ordering
-        has_sent_last = ordering.sent_bytes and ordering.last_origin == self._context.me
+        has_sent_last = self.follows_burst and ordering.last_origin == self._context.me
         return ordering.is_optimized and bool(
             (self._membership.is_operational and (has_sent_last or ordering.flow.my_pbl))
             or self.is_requested

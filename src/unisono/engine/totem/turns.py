@@ -11,11 +11,12 @@ that it will return, and do not request it.
 from collections import deque
 from typing import Final
 
-from unisono._base.ids import MS, NO_NODE, SECOND, Nanos
+from unisono._base.ids import MS, NO_NODE, Nanos
+from unisono._base.log_events import Log, LogEvent
 from unisono.engine.totem.context import NEVER, Context
 from unisono.engine.totem.ordering import Ordering
 from unisono.engine.totem.token_sender import RETRANSMIT_MIN_NS
-from unisono.engine.totem.wire import MOVING_LEVEL
+from unisono.engine.totem.wire import MOVING_LEVEL, Token
 
 MOVING_MEMBERS_MAX: Final = 4
 """The largest ring whose token keeps moving. On others, half a rotation is the longer wait."""
@@ -23,10 +24,11 @@ TURN_NS: Final = 4 * MS
 """How long the token keeps moving after a change of sender; about as long as Corosync's does."""
 CHANGES_MIN: Final = 3
 """The changes of sender that show a pattern. A single request and its reply do not."""
-STALL_PENALTY_NS: Final = 10 * SECOND
+STALL_PENALTY_NS: Final = 500 * MS
 """How long the token is held as usual after it has stalled while it kept moving.
 
-Every hop is another chance to lose it, which on a lossy network costs more than a request does.
+Every hop is another chance to lose it, which on a lossy network costs more than a request does. The
+time is short, because a member that was not scheduled looks the same.
 """
 
 
@@ -56,7 +58,14 @@ class Turns:
             self._last_origin = origin
             self._changes.append(now)
 
-    def should_keep_moving(self, now: Nanos) -> bool:
+    def mark(self, token: Token, now: Nanos) -> None:
+        """Decide, as the member that would hold the token, whether it keeps moving."""
+        was_moving = token.keeps_moving
+        token.keeps_moving = self._should_keep_moving(now)
+        if token.keeps_moving and not was_moving:
+            self._context.effects.append(Log(LogEvent.TOKEN_KEPT_MOVING, token.seq))
+
+    def _should_keep_moving(self, now: Nanos) -> bool:
         """Return True if another member is likely to send within a few rotations."""
         ordering = self._ordering
         changes = self._changes

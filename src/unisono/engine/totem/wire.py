@@ -19,8 +19,8 @@ from unisono.engine.ring_interface import Delivered
 
 # -- Ring messages ---------------------------------------------------------------------------------
 # Corosync defines orf_token, mcast, memb_merge_detect, memb_join, memb_commit_token and
-# token_hold_cancel; acknowledgements, slices and cargo are our extensions. All are packed and
-# little-endian. Big-endian senders are rejected, since mixed rings never worked.
+# token_hold_cancel; acknowledgements, slices, cargo and loans are our extensions. All are packed
+# and little-endian. Big-endian senders are rejected, since mixed rings never worked.
 
 MAGIC: Final = 0xC070
 MAGIC_SWAPPED: Final = 0x70C0
@@ -35,6 +35,10 @@ TYPE_HOLD_CANCEL: Final = 5
 TYPE_ACK: Final = 6
 """The acknowledgement's message type, which is never used on rings with Corosync members."""
 TYPE_SLICE: Final = 7
+TYPE_LOAN_REQUEST: Final = 16
+TYPE_LOAN: Final = 17
+LOAN_LEVEL: Final = 5
+"""The ring level from which there are loans and recalls."""
 SLICE_BYTES: Final = 1_300
 NARROW_SLICE_BYTES: Final = 256
 """For transports that do not measure their paths; well below the 576 bytes of RFC 791."""
@@ -52,6 +56,8 @@ MOVING: Final = 4
 """The encapsulation value of a token that keeps moving. A loaded one does so anyway."""
 MOVING_LEVEL: Final = 5
 """The ring level from which the token may be marked so."""
+RECALL: Final = 5
+"""The encapsulation value of a token that is followed by its `recall_hops`."""
 _LOADED_TOKEN: Final = bytes((TYPE_TOKEN, LOADED))
 _LEAVE: Final = bytes((TYPE_JOIN, 0, 0, 0, 0, 0))
 _MCAST_START: Final = Struct("<HBB").pack(MAGIC, VERSION, TYPE_MCAST)
@@ -86,6 +92,9 @@ ACK_LAYOUT: Final = Struct(_HEADER_FORMAT + "IQI")
 assert ACK_LAYOUT.size == 29
 SLICE_LAYOUT: Final = Struct(_HEADER_FORMAT + "IQIBB")
 assert SLICE_LAYOUT.size == 31
+LOAN_LAYOUT: Final = Struct(_HEADER_FORMAT + "IQIII")
+assert LOAN_LAYOUT.size == 37
+_RECALL_LAYOUT: Final = Struct("<I")
 COMMIT_LAYOUT: Final = Struct(_HEADER_FORMAT + "IIQIII")
 assert COMMIT_LAYOUT.size == 41
 COMMIT_ENTRY_LAYOUT: Final = Struct("<IQIII")
@@ -129,6 +138,8 @@ class Token:
     """The ring's latest messages, if they travel with the token instead of being multicast."""
     keeps_moving: bool = False
     """Whether it will complete another rotation before any member holds it."""
+    recall_hops: int = 0
+    """How many more members it may pass in search of a loan. Until 0, its `seq` may be outdated."""
 
 
 @event
@@ -235,7 +246,31 @@ class Slice:
     data: bytes
 
 
-RingMessage: TypeAlias = Token | Mcast | MergeDetect | Join | CommitToken | HoldCancel | Ack | Slice
+@event
+class LoanRequest:
+    """A member's request to the last sender, for the right to send."""
+
+    ring: RingId
+    sender: NodeId
+    target: int
+
+
+@event
+class Loan:
+    """The right to send up to `allowance` packets after message `seq`."""
+
+    ring: RingId
+    sender: NodeId
+    visit: int
+    """The token_seq with which the token arrived at the lender, which identifies the hold."""
+    seq: int
+    allowance: int
+    target: int
+
+
+RingMessage: TypeAlias = (
+    Token | Mcast | MergeDetect | Join | CommitToken | HoldCancel | Ack | Slice | LoanRequest | Loan
+)
 
 
 def target_of(datagram: Buffer) -> int:
@@ -288,7 +323,8 @@ def decode(datagram: Buffer, ring: RingId = NO_RING) -> RingMessage:
         decoder = _DECODERS[message_type]
     except KeyError:
         raise WireError(
-            f"unknown message type {message_type}: expected 0 to {TYPE_SLICE}"
+            f"unknown message type {message_type}: expected 0 to {TYPE_SLICE}, "
+            f"{TYPE_LOAN_REQUEST} or {TYPE_LOAN}"
         ) from None
     return decoder(datagram)
 
@@ -337,9 +373,13 @@ def _decode_token(datagram: Buffer, ring: RingId) -> Token:
     rtr = _decode_requests(datagram, entries) if entries else []
     end = TOKEN_LAYOUT.size + entries * RTR_LAYOUT.size
     cargo = _decode_cargo(datagram, end, ring) if encapsulated == LOADED else ()
+    recall_hops = 0
+    if encapsulated == RECALL:
+        _check_length(datagram, end + _RECALL_LAYOUT.size, "recall")
+        (recall_hops,) = _RECALL_LAYOUT.unpack_from(datagram, end)
     return Token(
         sender, ring, seq, token_seq, aru, aru_addr, backlog, fcc, retrans_flg, rtr, target, cargo,
-        encapsulated == MOVING,
+        encapsulated == MOVING, recall_hops,
     )  # fmt: skip
 
 
@@ -385,6 +425,18 @@ def _decode_ack(datagram: Buffer) -> Ack:
     _check_length(datagram, ACK_LAYOUT.size, "receipt")
     _, _, _, _, sender, target, rep, ring_seq, seq = ACK_LAYOUT.unpack_from(datagram)
     return Ack(RingId(rep, ring_seq), sender, seq, target)
+
+
+def _decode_loan_request(datagram: Buffer) -> LoanRequest:
+    _check_length(datagram, HOLD_CANCEL_LAYOUT.size, "loan request")
+    _, _, _, _, sender, target, rep, ring_seq = HOLD_CANCEL_LAYOUT.unpack_from(datagram)
+    return LoanRequest(RingId(rep, ring_seq), sender, target)
+
+
+def _decode_loan(datagram: Buffer) -> Loan:
+    _check_length(datagram, LOAN_LAYOUT.size, "loan")
+    *_head, sender, target, rep, ring_seq, visit, seq, allowance = LOAN_LAYOUT.unpack_from(datagram)
+    return Loan(RingId(rep, ring_seq), sender, visit, seq, allowance, target)
 
 
 def _decode_slice(datagram: Buffer) -> Slice:
@@ -459,6 +511,8 @@ _DECODERS: Final[dict[int, Callable[[Buffer], RingMessage]]] = {
     TYPE_HOLD_CANCEL: _decode_hold_cancel,
     TYPE_ACK: _decode_ack,
     TYPE_SLICE: _decode_slice,
+    TYPE_LOAN_REQUEST: _decode_loan_request,
+    TYPE_LOAN: _decode_loan,
 }
 
 
@@ -466,6 +520,8 @@ def encode_token(token: Token) -> bytes:
     """Encode a token as 57 bytes plus 16 per retransmit request, followed by its cargo."""
     if token.cargo:
         encapsulated = LOADED
+    elif token.recall_hops:
+        encapsulated = RECALL
     else:
         encapsulated = MOVING if token.keeps_moving else 0
     head = TOKEN_LAYOUT.pack(
@@ -489,6 +545,8 @@ def encode_token(token: Token) -> bytes:
     parts: list[Buffer] = [head]
     for request in token.rtr:
         parts.append(RTR_LAYOUT.pack(*request.ring, request.seq))
+    if encapsulated == RECALL:
+        parts.append(_RECALL_LAYOUT.pack(token.recall_hops))
     for message in token.cargo:
         parts += CARGO_LENGTH_LAYOUT.pack(len(message.datagram)), message.datagram
     return b"".join(parts)
@@ -541,6 +599,18 @@ def encode_ack(message: Ack) -> bytes:
         *message.ring,
         message.seq,
     )
+
+
+def encode_loan_request(request: LoanRequest) -> bytes:
+    """Encode a loan request as 25 bytes, with the fields of a hold cancel."""
+    head = MAGIC, VERSION, TYPE_LOAN_REQUEST, 0, request.sender, request.target
+    return HOLD_CANCEL_LAYOUT.pack(*head, *request.ring)
+
+
+def encode_loan(loan: Loan) -> bytes:
+    """Encode a loan as 37 bytes."""
+    head = MAGIC, VERSION, TYPE_LOAN, 0, loan.sender, loan.target
+    return LOAN_LAYOUT.pack(*head, *loan.ring, loan.visit, loan.seq, loan.allowance)
 
 
 def encode_slices(message: Mcast, sender: NodeId, size: int = SLICE_BYTES) -> list[bytes]:

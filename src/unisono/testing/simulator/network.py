@@ -50,6 +50,8 @@ class DatagramKind(IntEnum):
     CANCEL = wire.TYPE_HOLD_CANCEL
     RECEIPT = wire.TYPE_ACK
     SLICE = wire.TYPE_SLICE
+    BORROW = wire.TYPE_LOAN_REQUEST
+    LOAN = wire.TYPE_LOAN
     LEAVE = 100
 
 
