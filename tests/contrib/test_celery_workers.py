@@ -208,7 +208,6 @@ def test_frozen_worker_does_not_start_what_has_moved(site: Site, pool: str) -> N
     assert (site.runs("gated"), site.runs("prefetched")) == ([first.pid], [second.pid])
 
 
-@pytest.mark.slow
 def test_task_moves_only_from_a_frozen_worker(site: Site) -> None:
     site.start_store()
     first = site.start_worker("a", "prefork")
