@@ -28,7 +28,7 @@ from hypothesis.internal.conjecture import providers
 from hypothesis.internal.constants_ast import Constants
 from hypothesis.internal.entropy import deterministic_PRNG
 
-from tests.release.lists import SLOW_TESTS
+from tests.release.lists import record_slow_tests
 from tests.support import process_group, requirements, scheduling, selection
 from tests.support.cases import EXAMPLES
 from tests.support.quarantine import Quarantine
@@ -153,7 +153,7 @@ def _daemon_directory(path: Path) -> str:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    config.stash[SLOW_TESTS] = [item.nodeid for item in items if item.get_closest_marker("slow")]
+    record_slow_tests(config, items)
     for item in items:
         directory = _daemon_directory(item.path)
         if directory == "interop":

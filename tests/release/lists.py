@@ -11,6 +11,21 @@ RELEASE_CHECK: Final = "parallel", "serial"
 EXTENDED_CHECK: Final = ("extended",)
 SLOW_TESTS: Final = pytest.StashKey[list[str]]()
 """The IDs of the slow tests that this run has collected, whether or not it has selected them."""
+SLOW_FUNCTIONS: Final = pytest.StashKey[set[tuple[Path, str]]]()
+"""The file and the name of each collected test function of which CI runs no case."""
+
+
+def record_slow_tests(config: pytest.Config, items: Iterable[pytest.Item]) -> None:
+    """Fill `SLOW_TESTS` and `SLOW_FUNCTIONS`, before any test is deselected."""
+    slow, others = [], []
+    for item in items:
+        (slow if item.get_closest_marker("slow") else others).append(item)
+    config.stash[SLOW_TESTS] = [item.nodeid for item in slow]
+    config.stash[SLOW_FUNCTIONS] = {*map(_function_of, slow)} - {*map(_function_of, others)}
+
+
+def _function_of(item: pytest.Item) -> tuple[Path, str]:
+    return item.path, item.name.partition("[")[0]
 
 
 def read_lines(names: Iterable[str] = RELEASE_CHECK) -> list[str]:
