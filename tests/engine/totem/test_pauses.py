@@ -66,6 +66,10 @@ DATAGRAMS: dict[str, Callable[[Ring], bytes]] = {
         wire.HoldCancel(ring.machines[1].ring, ONE)
     ),
     "ack": lambda ring: wire.encode_ack(wire.Ack(ring.machines[1].ring, ONE, 1)),
+    "loan request": lambda ring: wire.encode_loan_request(
+        wire.LoanRequest(ring.machines[1].ring, ONE, TWO)
+    ),
+    "loan": lambda ring: wire.encode_loan(wire.Loan(ring.machines[1].ring, ONE, 1, 1, 1, TWO)),
 }
 
 
