@@ -116,11 +116,14 @@ def all_rows(rows: Mapping[str, Saved], records: Mapping[str, Record]) -> str:
         cells += [worst.describe("cpu"), worst.describe("wall")]
         lines.append([*cells, describe_rounds(records[worst.row])])
     header = ["Feature (row)", "Size", "Cheaper steps", "Its worst step", "Peer"]
-    return format_table([*header, "CPU time", "Elapsed time", "Rounds"], lines)
+    table = format_table([*header, "CPU time", "Elapsed time", "Rounds"], lines)
+    missing = ", ".join(f"`{name}`" for name in TITLES if name not in rows)
+    return f"{table}\nThese rows have no figure beside a peer: {missing}.\n"
 
 
 def describe_rounds(record: Record) -> str:
-    return f"{record['rounds']} at {record['commit']}, {record['processor']}"
+    maker_and_family = record["processor"].replace("(R)", "").split()[:2]
+    return f"{record['rounds']} at {record['commit']}, {' '.join(maker_and_family)}"
 
 
 def all_steps(row: str, runs: Saved) -> str:
