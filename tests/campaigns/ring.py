@@ -30,6 +30,7 @@ from tests.simulation.shrink import shrink
 from tests.simulation.splits.plan import draw_plan as draw_split_plan
 from tests.simulation.splits.regressions import REGRESSIONS
 from tests.simulation.splits.run import Run
+from tests.simulation.turn_taking import run_turns
 from tests.testing.simulator.quorum_runs import run_votes, voting_plan
 from tests.testing.simulator.test_gray_runs import CELLS, run_cell
 from tests.testing.simulator.test_hung_disks import hang_disks
@@ -125,6 +126,10 @@ def cargo(seed: int) -> Counter[str]:
     return Counter({event.name: n for event, n in run_conversation(seed).world.log_events.items()})
 
 
+def turns(seed: int) -> Counter[str]:
+    return Counter({event.name: n for event, n in run_turns(seed).world.log_events.items()})
+
+
 def links(seed: int) -> None:
     kind = reconfiguration.KnetNetwork if seed % 2 else reconfiguration.SecureNetwork
     reconfiguration.test_transport_recovers_from_random_reconfigurations(kind, seed, 60)
@@ -151,7 +156,7 @@ def gray_cell(seed: int) -> None:
 def splits(seed: int, *, regression: str = "", trace: Trace = None) -> Counter[str]:
     """Run the plan of a seed or, instead, a `regression` from splits/regressions.toml."""
     plan = REGRESSIONS[regression] if regression else draw_split_plan(seed)
-    run = Run(plan)
+    run = Run(plan, in_turn=not regression and seed % 2 == 0)
     if trace:
         trace(str(plan._replace(steps=())))
         for kind in (Faulted, Booted, Crashed, Installed, QuorumNotified):
@@ -177,4 +182,4 @@ def overlaps(seed: int) -> None:
 
 def cuts(seed: int) -> None:
     count, broken, is_secure = _pick(CUTS, seed)
-    run_cuts(count, broken, is_secure=is_secure)
+    run_cuts(count, broken, is_secure=is_secure, in_turn=seed // len(CUTS) % 2 == 0)

@@ -16,6 +16,7 @@ from unisono.testing import Cluster
 
 RECOVERIES: Final = ("TOKEN_LOST", "CONSENSUS_TIMEOUT", "RECOVERY_STARTED", "MESSAGE_RETRANSMITTED")
 DATA_PATHS: Final = ("TOKEN_LOADED", "WINDOW_REDUCED")
+TURNS: Final = ("TOKEN_KEPT_MOVING", "TOKEN_LENT", "TOKEN_RECALLED", "LOAN_LOST")
 RELOADS: Final = ("RELOAD_ORDERED", "RELOAD_DROPPED", "Reconfigured")
 SPLITS: Final = ("entitled", "removals", "reloads", "device votes", "accused", "gather")
 RARE_PATHS: Final = ("received_snapshots", "refusals", "new_clusters", "unsurvivable")
@@ -37,12 +38,13 @@ def _test_with_daemons(name: str, run_seconds: float, test: str) -> Campaign:
 
 
 CAMPAIGNS: Final = (
-    _ring_faults("totem", 6.5, (*RECOVERIES, *DATA_PATHS), 50),
+    _ring_faults("totem", 6.5, (*RECOVERIES, *DATA_PATHS, *TURNS), 50),
     _ring_faults("reloads", 0.5, RELOADS, 40, profile="reloads"),
     Campaign("hung-disks", "ring", 0.25, ring.hung_disks),
     Campaign("knet", "ring", 3, ring.knet, ("TOKEN_LOADED",), 50, shrink=ring.shrink_knet),
     Campaign("congestion", "ring", 0.25, ring.congestion, ("MESSAGE_SLICED",), 30),
     Campaign("cargo", "ring", 0.25, ring.cargo, ("TOKEN_LOADED",), 10),
+    Campaign("turns", "ring", 0.5, ring.turns, TURNS, 30),
     Campaign("links", "ring", 0.25, ring.links),
     Campaign("key-rotation", "ring", 0.25, ring.key_rotation),
     Campaign("quorum", "ring", 1.5, ring.quorum),
