@@ -24,30 +24,31 @@ SKEWS = (0, 0, -40, 3_600)
 
 
 class Scenario(NamedTuple):
-    """The simulator's faults for the nodes `{0}`, and what the tools may call them."""
+    """The simulator's faults for the nodes `{0}`, and what the tools must call them."""
 
     faults: tuple[str, ...]
-    texts: tuple[str, ...]
+    text: str
     cause: str
     """That of doctor's finding."""
     restarts: bool = False
 
 
 SCENARIOS = {
-    "stop": Scenario(("stop {0}",), ("left cleanly",), "stopped", restarts=True),
-    # A port that is found closed long after the silence began may be that of a host that booted.
-    "kill": Scenario(("crash {0}",), ("exited", "restarted"), "crashed", restarts=True),
-    "power cut": Scenario(("cut {0}", "crash {0}"), ("restarted",), "crashed", restarts=True),
-    "freeze": Scenario(("pause {0} 99000",), ("frozen",), "paused"),
-    "partition": Scenario(("cut {0} peers={1}",), ("cut off",), "silent"),
-    "firewall": Scenario(("reject {0} peers={1}",), ("cut off",), "silent"),
-    "one way": Scenario(("cut {0} out",), ("no replies",), "one_way"),
-    "lost link": Scenario(("cut {0} link=1",), ("link 1 is down",), "link_down"),
-    "lost address": Scenario(("cut {0} link=1",), ("the address",), "interface_missing"),
+    "stop": Scenario(("stop {0}",), "left cleanly", "stopped", restarts=True),
+    "kill": Scenario(("crash {0}",), "exited", "crashed", restarts=True),
+    "power cut": Scenario(("cut {0}", "crash {0}"), "restarted", "crashed", restarts=True),
+    "freeze": Scenario(("pause {0} 99000",), "frozen", "paused"),
+    "partition": Scenario(("cut {0} peers={1}",), "cut off", "silent"),
+    "firewall": Scenario(("reject {0} peers={1}",), "cut off", "silent"),
+    "one way": Scenario(("cut {0} out",), "no replies", "one_way"),
+    "lost link": Scenario(("cut {0} link=1",), "link 1 is down", "link_down"),
+    "lost address": Scenario(("cut {0} link=1",), "the address", "interface_missing"),
     "wrong address": Scenario(
-        ("stop {0}", "cut {0} link=1"), ("cannot open",), "interface_missing", restarts=True
+        ("stop {0}", "cut {0} link=1"), "cannot open", "interface_missing", restarts=True
     ),
 }
+_INJECTED = [*SCENARIOS]
+SCENARIOS["forgotten"] = Scenario((), "dropped out", "silent")
 _FOR_TWO_LINKS = "lost link", "lost address", "wrong address"
 _FOR_ONE_NODE = *_FOR_TWO_LINKS, "one way"
 
@@ -94,7 +95,10 @@ class Run:
         for node in self.cluster.nodes.values():
             node.clock_ahead_ns = self.random.choice(SKEWS) * SECOND
         for _ in range(self.random.randint(2, 4)):
-            self.gray.wait(self.random.choice([8, 8, 20, 65]) + self.random.random())
+            self.gray.wait(
+                self.random.choice([0, 8, 20, 65] if self.faults else [8, 8, 20, 65])
+                + self.random.random()
+            )
             self.inject()
             if self.is_watched:
                 yield from self.look()
@@ -102,7 +106,7 @@ class Run:
         yield from self.look()
 
     def inject(self) -> None:
-        names = [name for name in SCENARIOS if self.links > 1 or name not in _FOR_TWO_LINKS]
+        names = [name for name in _INJECTED if self.links > 1 or name not in _FOR_TWO_LINKS]
         name = self.random.choice(names)
         is_pair = len(self.cluster.nodes) > 3 and name not in _FOR_ONE_NODE
         count = self.random.choice([1, 2]) if is_pair else 1
@@ -175,7 +179,7 @@ def find_errors(sighting: Sighting, ledger: RingLedger) -> Iterator[str]:
     yield from (f"the page: {each}" for each in compare_all(faults, on_page, skew))
     events = read_incidents(status, None).events
     yield from compare_all(faults, events, skew)
-    faults = [*map(partial(forget_direction, faults), faults, events[-2::-1])]
+    faults = [*map(partial(forget, faults), faults, events[-2::-1])]
     findings = [x for x in examine(status, SYSTEMD).findings if x.cause != "clock_offset"]
     told = [(x.cause, x.nodes) for x in sorted(findings, key=lambda each: each.start or 0)]
     if told != [(SCENARIOS[x.name].cause, tuple(x.nodes)) for x in faults]:
@@ -188,18 +192,30 @@ def compare_all(faults: Sequence[Fault], events: Sequence[Event], skew: float) -
         yield f"expected the start, and one incident for each fault: {[x.text for x in events]}"
         return
     for fault, event in zip(faults, incidents[::-1], strict=True):
-        yield from compare(forget_direction(faults, fault, event), event, skew)
+        yield from compare(forget(faults, fault, event), event, skew)
 
 
-def forget_direction(faults: Sequence[Fault], fault: Fault, event: Event) -> Fault:
-    """Only a mute node knows that it still hears the others, and it may have restarted unasked."""
+def forget(faults: Sequence[Fault], fault: Fault, event: Event) -> Fault:
+    """Return what can be known of a fault once its witnesses have restarted unasked."""
     later = (x for x in faults if x.start > fault.start and SCENARIOS[x.name].restarts)
-    is_forgotten = fault.name == "one way" and any(fault.nodes[0] in x.nodes for x in later)
-    return replace(fault, name="partition") if is_forgotten and event.subjects else fault
+    restarted = {node for each in later for node in each.nodes}
+    if fault.nodes[0] not in restarted:
+        return fault
+    if fault.name == "one way" and event.subjects:  # only the mute node has heard the others
+        return replace(fault, name="partition")
+    if fault.name == "lost link" and len(restarted) > 1 and event.nodes == {1, *fault.nodes}:
+        return replace(fault, nodes=sorted(event.nodes))  # one link does not show its bad end
+    if len(restarted) > 1 and event.text.endswith(" dropped out") and not event.has_survived:
+        return replace(fault, name="forgotten")  # a peer returns only a node's own reports
+    return fault
 
 
 def compare(fault: Fault, event: Event, skew: float) -> Iterator[str]:
-    is_named = any(text in event.text for text in SCENARIOS[fault.name].texts)
+    texts = [event.text]
+    if fault.name == "kill" and "restarted" in event.text:
+        # A port that is found closed long after the silence began may be that of a booting host.
+        texts += [each.text for each in event.consequences]
+    is_named = any(SCENARIOS[fault.name].text in each for each in texts)
     if not is_named or event.nodes != {*fault.nodes}:
         yield f"{event.text!r} is no {fault.name} of {fault.nodes}"
     if event.count != 1 or event.end is None:

@@ -129,6 +129,26 @@ def test_partition_is_told_by_a_daemon_that_has_started_since() -> None:
     assert history.horizons[0].time == START - 90
 
 
+def test_exit_is_one_although_the_ring_waits_for_its_timers() -> None:
+    notices = during("exited", 1, 3, -39, -39), during("started", 3, 3, -11, -11)
+    rings = ring(-900, [1, 2, 3], joined=[2, 3]), *without_third(-30, -10)[:2]
+    events = read_events(seen_from(1, *notices, *rings, *lose_sight(1, 3, -39, -10)))
+    assert outline(events)[:-1] == [("host3: its daemon has exited", -39, -10)]
+
+
+def test_only_faults_of_a_link_without_another_cause_count_as_repetitions() -> None:
+    earlier = [[START - 90, START - 85], [START - 75, START - 70]]
+    times = {"last": START - 20, "count": 3, "earlier": earlier}
+    links = [incident("link_down", 3, "down", -90, link=1, reporter=x, **times) for x in (1, 2)]
+    address = incident("interface_missing", 3, "no address", -20, link=1, reporter=3)
+    status = seen_from(1, *links, address, *without_third(-50, -40))
+    assert [(x.kind, x.count) for x in read_incidents(status, None).events] == [
+        ("interface_missing", 1),
+        ("ring", 1),
+        ("link_down", 2),
+    ]
+
+
 def test_refusal_by_a_firewall_is_no_exit() -> None:
     reports = during("exited", 1, 3, -30, -30), *without_third(-30, -10)
     (event,) = read_events(seen_from(1, *reports))
@@ -179,6 +199,14 @@ def test_frozen_node_says_so_of_itself() -> None:
         assert outline(read_events(seen_from(node, pause, *rings))) == [
             ("host3 was frozen, and dropped out", -34, -10)
         ]
+
+
+def test_pause_does_not_explain_the_next_departure() -> None:
+    reports = during("paused", 3, 3, -34, -26), *without_third(-33, -26), *without_third(-22, -10)
+    assert outline(read_events(seen_from(1, *reports))) == [
+        ("host3 was cut off", -22, -10),
+        ("host3 was frozen, and dropped out", -34, -26),
+    ]
 
 
 def test_link_that_stays_down_after_a_restart_is_an_incident_and_a_problem() -> None:

@@ -14,7 +14,7 @@ from unisono.cli.departures import (
     RECOVERY_SECONDS,
     find_detection_seconds,
 )
-from unisono.cli.events import LINK_KINDS, RING_GAP, STORE_GAP, Event
+from unisono.cli.events import LINK_KINDS, RECURRENCE_SECONDS, RING_GAP, STORE_GAP, Event
 from unisono.cli.store_events import ABSENCE, NEW_PRIMARY, OUTAGE
 from unisono.engine.incidents import Kind
 
@@ -67,7 +67,29 @@ def group_by_cause(events: Iterable[Event], status: Status) -> list[Event]:
             is_warning=cause.is_warning or event.kind == OUTAGE,
             consequences=tuple(consequences),
         )
-    return sorted(causes, key=lambda event: event.time)[::-1]
+    return sorted(_fold_recurrences(causes), key=lambda event: event.time)[::-1]
+
+
+def _fold_recurrences(events: Iterable[Event]) -> list[Event]:
+    """Return one event for the repeated faults of the same links that have no other cause."""
+    folded: list[Event] = []
+    latest: dict[object, int] = {}
+    for event in sorted(events, key=lambda each: each.time):
+        key = event.kind, event.link, event.nodes
+        before = folded[latest[key]] if key in latest else None
+        if before and before.end and event.start - before.end <= RECURRENCE_SECONDS:
+            folded[latest[key]] = replace(
+                event,
+                start=before.start,
+                count=before.count + event.count,
+                earlier=(*before.earlier, (before.time, before.end), *event.earlier),
+                consequences=(*before.consequences, *event.consequences),
+            )
+            continue
+        if event.kind in LINK_KINDS:
+            latest[key] = len(folded)
+        folded.append(event)
+    return folded
 
 
 def _rank(event: Event, window: float) -> tuple[int, int]:
@@ -148,7 +170,7 @@ def _disturbs_ring(cause: Event, effect: Event, now: float) -> bool:
     if effect.kind != cause.kind:
         return cause.link in (None, effect.link)
     if effect.link == cause.link:  # not all peers notice it at once
-        return cause.nodes <= effect.nodes
+        return cause.nodes <= effect.nodes and effect.start < cause.latest_end
     return effect.nodes == cause.nodes and abs(effect.start - cause.start) <= LAG_SECONDS
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence, Set
 from dataclasses import dataclass, field
+from itertools import zip_longest
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -146,16 +147,19 @@ class RingHistory:
         at = notice.start
         if self._has_survived(node, at):
             return False
-        until = at + self._detection_seconds
+        until = at + self._detection_seconds + LAG_SECONDS  # the ring may wait for its timers
+        # To a node that is cut off by a firewall, all the others seem to have exited.
+        isolation = self._find_around(Kind.NO_QUORUM, notice.reporter, at)
+        if isolation:
+            until = min(until, isolation.end)
         before = [each for each in self._rings if each.start <= at][-1:]
         after = [each for each in self._rings if at - LEAD_SECONDS < each.start <= until]
         changes = [each.report["ring"] for each in (*before, *after)]
         has_stayed = all(node in x["members"] and node not in x["left"] for x in changes)
         if before and has_stayed and until < self._now and node != before[0].reporter:
             return False
-        # To a node that is cut off by a firewall, all the others seem to have exited.
         returned_at = self._find_return({node}, at)
-        if returned_at < inf and self._find_around(Kind.NO_QUORUM, notice.reporter, at):
+        if isolation and returned_at < inf:
             starts = self._select(Kind.STARTED, [node])
             return any(at - SAME_INSTANT_SECONDS < each.start <= returned_at for each in starts)
         return True
@@ -200,7 +204,9 @@ class RingHistory:
     def _group_splits(self) -> Iterator[list[Occurrence]]:
         """Yield the runs of rings that lose nodes. A node may lose its peers one by one."""
         run: list[Occurrence] = []
-        for ring in self._rings:
+        for ring, following in zip_longest(self._rings, self._rings[1:]):
+            if self._is_part_of_joining(ring, following):
+                continue
             if run and (
                 run[-1].report["ring"]["joined"]
                 or run[-1].reporter != ring.reporter
@@ -226,7 +232,7 @@ class RingHistory:
                     self._add(frozenset([node]), Kind.STOPPED, ring.start)
                 elif cause := self._find_own_fault(node, ring.start):
                     self._add(frozenset([node]), cause, ring.start)
-                elif not self._is_part_of_joining(ring):
+                else:
                     silent[node] = ring.start
         if not silent:
             return
@@ -261,15 +267,19 @@ class RingHistory:
                 nodes = frozenset([node])
                 self._departures.append(Departure(nodes, Kind.PAUSED, pause.start, thaws[0]))
 
-    def _is_part_of_joining(self, ring: Occurrence) -> bool:
-        """Return True if starting nodes gave up their own ring to enter the main one one by one."""
+    def _is_part_of_joining(self, ring: Occurrence, following: Occurrence | None) -> bool:
+        """Return True if a minority gave up its own ring to enter the main one one by one."""
         change = ring.report["ring"]
         previous = {*change["members"], *change["left"]}.difference(change["joined"])
-        starts = self._select(Kind.STARTED, [ring.reporter])
-        is_starting = any(0 <= ring.start - each.start < RECOVERY_SECONDS for each in starts)
-        had_quorum = self._find_around(Kind.NO_QUORUM, ring.reporter, ring.start) is not None
         is_minority = 2 * len(previous) < len(self._status.get("nodes", ()))
-        return is_starting and is_minority and not had_quorum
+        if not (is_minority and {*change["left"]} - {*change["stopped"]}):
+            return False
+        if self._find_around(Kind.NO_QUORUM, ring.reporter, ring.start):  # a partition has healed
+            if following is None or following.start - ring.start > LEAD_SECONDS:
+                return False
+            return len(following.report["ring"]["members"]) > len(previous)
+        starts = self._select(Kind.STARTED, [ring.reporter])
+        return any(0 <= ring.start - each.start < RECOVERY_SECONDS for each in starts)
 
     def _add(
         self, nodes: frozenset[int], cause: str, at: float, lost: frozenset[int] = frozenset()
@@ -301,10 +311,14 @@ class RingHistory:
         lag_seconds = self._detection_seconds if kind == Kind.PAUSED else 0
         for each in sorted(self._select(kind, [node]), key=lambda x: (x.start > at, -x.start)):
             if each.start - LEAD_SECONDS <= at <= each.end + lag_seconds:
-                # A pause that the ring would have sat out explains nothing.
-                if kind != Kind.PAUSED or each.end - each.start >= at - each.end:
+                if kind != Kind.PAUSED or self._explains_ring(each, at):
                     return each
         return None
+
+    def _explains_ring(self, pause: Occurrence, at: float) -> bool:
+        """Return False for a pause that the ring would have sat out, or has got over by `at`."""
+        is_long_enough = pause.end - pause.start >= at - pause.end
+        return is_long_enough and self._find_return({pause.reporter}, pause.start) >= at
 
     def _find_return(self, nodes: Set[int], at: float) -> float:
         """Return when `nodes` were next in a ring with others, or infinity."""
@@ -326,7 +340,7 @@ class RingHistory:
     # -- what that explains ------------------------------------------------------------------------
 
     def _claim_symptoms(self, departure: Departure) -> None:
-        is_silent = departure.cause not in _NOTICES
+        is_silent = departure.cause != Kind.STOPPED
         since = departure.start - LEAD_SECONDS - (self._detection_seconds if is_silent else 0)
         until = departure.end + LAG_SECONDS
         for other in self._departures:  # a node that comes and goes has symptoms of each time
@@ -401,10 +415,12 @@ class RingHistory:
         symptoms = departure.symptoms
         start = departure.start
         margin = 0.0
+        first_sign = min([start, *(x.start for x in symptoms if x.kind in _MUTUAL_KINDS)])
         if departure.cause in (Kind.RING, Kind.STARTED):  # nobody knows when a silence has begun
-            start = min([start, *(x.start for x in symptoms if x.kind in _MUTUAL_KINDS)])
+            start = first_sign
             margin = max(0.0, start - (departure.start - self._detection_seconds))
         elif departure.cause == Kind.EXITED:  # the closed port shows at the next packet to it
+            start = first_sign
             margin = self._detection_seconds / 2
         end = departure.end if departure.is_end_known and departure.end < inf else None
         consequences = [*self._describe_ring(departure.nodes, symptoms, start)]
@@ -536,6 +552,8 @@ def _follows_from(occurrence: Occurrence, departure: Departure) -> bool:
         is_involved = occurrence.reporter in nodes or not changed or not nodes.isdisjoint(changed)
         is_new_loss = bool(change["left"]) and occurrence.start > departure.end
         return is_after and is_involved and not is_new_loss
+    if occurrence.kind == Kind.LINK_DOWN and _is_separate_outage(occurrence, departure):
+        return False
     if occurrence.kind in _MUTUAL_KINDS:
         return occurrence.node in nodes or occurrence.reporter in nodes
     if occurrence.kind in (*_NOTICES, Kind.STARTED, Kind.PAUSED):
@@ -545,6 +563,12 @@ def _follows_from(occurrence: Occurrence, departure: Departure) -> bool:
             is_during or occurrence.kind == departure.cause == Kind.PAUSED
         )
     return occurrence.kind == Kind.TOKEN_LOST
+
+
+def _is_separate_outage(outage: Occurrence, departure: Departure) -> bool:
+    """Return True if a link has failed after the return, for longer than it may take to recover."""
+    is_after = outage.start > departure.end + SAME_INSTANT_SECONDS
+    return is_after and outage.end > departure.end + LAG_SECONDS
 
 
 def _find_verdict(nodes: Set[int], symptoms: Sequence[Occurrence]) -> str:

@@ -158,12 +158,12 @@ def merge_reports(
         if each["end"] is None and each["last"] >= lasting.get(_identify(each), inf)
     }
     size = len(status.get("nodes", ()))
-    return _fold_recurrences(
+    return [
         _merge(node, group, status, is_ongoing=any(id(x) in ongoing for x in group))
         for concurrent in _group_concurrent(reports)
         for part in _separate_recovered(concurrent, ongoing)
         for node, group in _group_by_node(part, local, size)
-    )
+    ]
 
 
 def _split_link_reports(reports: list[IncidentStatus]) -> list[IncidentStatus]:
@@ -184,24 +184,6 @@ def _split_link_reports(reports: list[IncidentStatus]) -> list[IncidentStatus]:
             parts.append({**single, "start": start, "last": start, "end": end})
         parts.append(single)
     return parts
-
-
-def _fold_recurrences(events: Iterable[Event]) -> list[Event]:
-    """Return one event for the repeated faults of the same links."""
-    folded: list[Event] = []
-    latest: dict[object, int] = {}
-    for event in sorted(events, key=lambda each: each.time):
-        key = event.kind, event.link, event.nodes
-        before = folded[latest[key]] if key in latest else None
-        if before and before.end and event.start - before.end <= RECURRENCE_SECONDS:
-            earlier = *before.earlier, (before.time, before.end), *event.earlier
-            count = before.count + event.count
-            folded[latest[key]] = replace(event, start=before.start, count=count, earlier=earlier)
-            continue
-        if event.kind in LINK_KINDS:
-            latest[key] = len(folded)
-        folded.append(event)
-    return folded
 
 
 def _identify(report: IncidentStatus) -> object:
