@@ -218,6 +218,23 @@ def test_any_member_leaves_promptly_during_a_loan(number: int) -> None:
     assert all((number, b"last") in each for each in ring.deliveries.values())
 
 
+def test_members_that_are_cut_off_from_the_lender_send_no_longer_than_a_hold_lasts() -> None:
+    ring = formed(6, LOAN_LEVEL)
+    ring.run_until(lambda: ring.machines[1]._hold.token is None)
+    ring.run(1)
+    end = ring.now + ring.machines[1]._hold.max_ns()
+    take_turns(ring, (4,), 1, 0)
+    ring.run(1)
+    ring.lose = lambda source, target, _message: (source > 3) != (target > 3)
+    delivered = 0
+    for turn in range(60):
+        if ring.now < end:
+            delivered = len(ring.deliveries[4]) + 1
+        ring.send(5 - turn % 2, b"minority")
+        ring.run(3)
+    assert 30 < len(ring.deliveries[4]) <= delivered < 50
+
+
 def test_loan_held_through_a_pause_is_not_used() -> None:
     ring = lent_to_node_4()
     ring.now = Nanos(ring.now + SETTINGS.token_timeout_ns + MS)

@@ -41,7 +41,7 @@ class TokenHold:
     Attributes:
         token: The token while this node holds it and may send, otherwise None. A borrower holds a
             stand-in, and a lender nothing; see `loans`.
-        held_since: When the current hold began.
+        held_since: When the current hold began; for a borrower, the earliest that it can have.
         sent: The number of packets sent during the current hold, by any member.
         idle_rotations: Consecutive idle rotations, each of which doubles the next hold.
     """
@@ -168,18 +168,26 @@ class TokenHold:
             self._deadlines[Timer.HOLD] = NEVER
         return True
 
+    def may_last(self, now: Nanos) -> bool:
+        """Return False if a hold that began when the token left here would have to be over.
+
+        Each borrower checks that by its own clock. Members that are cut off from the lender would
+        otherwise go on lending to each other, and order messages for longer than a holder can.
+        """
+        return now < self._sender.forwarded_at + self.max_ns()
+
     def on_loan(self, loan: Loan, now: Nanos) -> None:
         """Send the queued messages with a loan, and go on holding it."""
         store = self._ordering.store
         if store is None or loan.sender not in self._ordering.members:
             return
-        token = self._loans.accept(loan, store)
+        token = self._loans.accept(loan, store) if self.may_last(now) else None
         if token is None:
             return
         self.token = token
         self.sent = max(0, self._ordering.flow.window - loan.allowance)
         if self._loans.role is Role.BORROWER:
-            self.held_since = now
+            self.held_since = self._sender.forwarded_at  # see `may_last`
         self.send_queued(now)
         if not self._ordering.needs_token:
             self._deadlines[Timer.TOKEN_REQUEST] = NEVER

@@ -71,7 +71,7 @@ class TokenRequests:
             if now < due and not self._acks.is_token_held:
                 self._deadlines[Timer.TOKEN_REQUEST] = due
                 return
-            if may_borrow and self._loans.try_ask(store, now):
+            if may_borrow and self._hold.may_last(now) and self._loans.try_ask(store, now):
                 self._deadlines[Timer.TOKEN_REQUEST] = now + self._return_wait_ns()
                 return
             if self._loans.role is Role.LENDER:
