@@ -7,6 +7,7 @@ It moves the units' processes between control groups, so never run it on a real 
 """
 
 import json
+import math
 import os
 import subprocess
 import sys
@@ -27,6 +28,7 @@ REQUESTS: Final = 8
 GAP_SECONDS: Final = 0.007
 """Lets the server fall asleep. It is no multiple of the kernel's tick."""
 BUSY: Final = "for each in 1 2 3 4; do while :; do :; done & done; wait"
+FLOOD_SECONDS_MAX: Final = "60"
 ADMINISTRATOR: Final = "systemctl is-active basic.target; ps ax"
 
 
@@ -147,14 +149,18 @@ def measure_flood(client: str) -> dict[str, float]:
 
     quiet = min(administer() for _ in range(3))
     with subprocess.Popen(
-        [client, "flood"], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, bufsize=0
+        ["timeout", FLOOD_SECONDS_MAX, client, "flood"],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.DEVNULL,
+        bufsize=0,
     ) as sender:
         assert sender.stdin
         sender.stdin.write(b"send 10000000 200\n")
         time.sleep(2)
         flooded = max(administer() for _ in range(3))
-        assert sender.poll() is None, "the flood ended early"
-        sender.kill()
+        if sender.poll() is not None:  # the commands have outlasted it
+            flooded = math.inf
+        sender.terminate()
     return {"quiet_seconds": quiet, "flooded_seconds": flooded}
 
 

@@ -140,11 +140,20 @@ def test_ring_unit_matches_the_daemon():
     assert "RestrictRealtime" not in service
 
 
-@pytest.mark.parametrize("name", ["member", "aisd", "fenced", "fenced@"])
-def test_service_outweighs_vms_without_real_time_priority(name):
-    service = read_unit(f"unisono-{name}.service")["Service"]
-    assert (service["Slice"], service["CPUWeight"]) == ("-.slice", "1000")
-    assert service["RestrictRealtime"] == "yes"
+def test_packages_give_the_ring_and_its_clients_one_weight():
+    debian = PACKAGING.parent / "debian"
+    for name in ("cpu-weight.conf", debian / "systemd" / "10-unisono.conf"):
+        service = read_unit(name)["Service"]
+        assert (service["Slice"], service["CPUWeight"]) == ("-.slice", "1000")
+    installed = (debian / "unisono.install").read_text()
+    units = re.findall(r"cpu-weight.conf usr/lib/systemd/system/unisono(.*)\.service\.d", installed)
+    assert units == ["", "-aisd", "-fenced", "-fenced@", "-member"]
+
+
+def test_units_for_any_kernel_leave_the_cpu_controller_off():
+    """With CONFIG_RT_GROUP_SCHED, it would cost the ring and sbd their real-time priority."""
+    for unit in (*(PACKAGING / "systemd").glob("*.service"), "corosync-drop-in.conf"):
+        assert not {"CPUWeight", "CPUQuota"} & set(read_unit(unit)["Service"]), unit
 
 
 def test_ring_daemon_is_never_restarted_automatically():
