@@ -8,7 +8,7 @@ from tests.support.cases import in_one_test
 from tests.support.harness import HOP_NS
 from unisono._base.ids import MS
 from unisono.engine.ring_interface import SendAll, SendTo
-from unisono.engine.totem.turns import STALL_PENALTY_NS, TURN_NS
+from unisono.engine.totem.turns import STALL_PENALTY_NS
 from unisono.engine.totem.wire import MOVING_LEVEL, Token, decode
 
 
@@ -48,7 +48,7 @@ def test_alternating_senders_need_no_requests(senders: tuple[int, ...]) -> None:
     ring = formed(len(senders))
     take_turns(ring, senders, 2 * len(senders) + 2, 1)
     requests = total(ring, "hold_cancels_sent")
-    assert take_turns(ring, senders, 8, 2) <= len(senders) * HOP_NS
+    assert take_turns(ring, senders, 8, 1.2) <= len(senders) * HOP_NS
     assert total(ring, "hold_cancels_sent") == requests
 
 
@@ -58,14 +58,14 @@ def test_token_rests_again_when_one_node_sends_or_none(senders: tuple[int, ...])
     take_turns(ring, (1, 2, 3), 9, 1)
     assert has_kept_moving(ring)
     take_turns(ring, senders, 6, 1)
-    ring.run(TURN_NS / MS + 1)
+    ring.run(3)
     visits = total(ring, "token_visits")
     assert take_turns(ring, senders, 10, 1) == 0
     ring.run(10)
     assert total(ring, "token_visits") == visits
 
 
-@in_one_test("gap_ms", [2.5, 3.4, 3.6, 3.7, 3.8, 3.9, 4, 4.1, 4.3])
+@in_one_test("gap_ms", [tenths / 10 for tenths in range(20, 29)])
 def test_message_as_the_token_comes_to_rest_waits_for_no_timer(gap_ms: float) -> None:
     ring = formed()
     take_turns(ring, (1, 2, 3), 7, 1)

@@ -20,10 +20,14 @@ from unisono.engine.totem.wire import MOVING_LEVEL, Token
 
 MOVING_MEMBERS_MAX: Final = 4
 """The largest ring whose token keeps moving. On others, half a rotation is the longer wait."""
-TURN_NS: Final = 4 * MS
-"""How long the token keeps moving after a change of sender; about as long as Corosync's does."""
 CHANGES_MIN: Final = 3
-"""The changes of sender that show a pattern. A single request and its reply do not."""
+CHANGES_WITHIN_NS: Final = 20 * MS
+"""So many changes of sender within this time show a pattern. A request and its reply do not."""
+ROTATIONS_DIVISOR: Final = 2
+"""The token keeps moving for this fraction of Corosync's rotations, which cost half as much.
+
+Counting rotations instead of time keeps the two alike on slow hosts and networks too.
+"""
 STALL_PENALTY_NS: Final = 500 * MS
 """How long the token is held as usual after it has stalled while it kept moving.
 
@@ -35,7 +39,9 @@ time is short, because a member that was not scheduled looks the same.
 class Turns:
     """Watches how often the sender changes."""
 
-    __slots__ = ("_changes", "_context", "_last_origin", "_ordering", "_suspended_until")
+    __slots__ = (
+        "_changes", "_context", "_last_origin", "_ordering", "_rotations_left", "_suspended_until",
+    )  # fmt: skip
 
     def __init__(self, context: Context, ordering: Ordering) -> None:
         self._context = context
@@ -44,6 +50,8 @@ class Turns:
         """The sender of the latest message at the previous visit."""
         self._changes = deque([-NEVER] * CHANGES_MIN, maxlen=CHANGES_MIN)
         """The times of the latest visits that found the sender changed."""
+        self._rotations_left = 0
+        """For how long this node keeps the token moving, unless the sender changes again."""
         self._suspended_until = 0
 
     def on_return(self, away_ns: int, now: Nanos) -> None:
@@ -57,23 +65,19 @@ class Turns:
         if origin != self._last_origin or (have_others_sent and origin == self._context.me):
             self._last_origin = origin
             self._changes.append(now)
+            is_pattern = now - self._changes[0] < CHANGES_WITHIN_NS
+            rotations = self._context.settings.seqno_unchanged_const // ROTATIONS_DIVISOR
+            self._rotations_left = rotations if is_pattern else 0
 
     def mark(self, token: Token, now: Nanos) -> None:
         """Decide, as the member that would hold the token, whether it keeps moving."""
         was_moving = token.keeps_moving
-        token.keeps_moving = self._should_keep_moving(now)
+        token.keeps_moving = (
+            self._rotations_left > 0
+            and now >= self._suspended_until
+            and self._ordering.level >= MOVING_LEVEL
+            and 1 < len(self._ordering.members) <= MOVING_MEMBERS_MAX
+        )
+        self._rotations_left = self._rotations_left - 1 if token.keeps_moving else 0
         if token.keeps_moving and not was_moving:
             self._context.effects.append(Log(LogEvent.TOKEN_KEPT_MOVING, token.seq))
-
-    def _should_keep_moving(self, now: Nanos) -> bool:
-        """Return True if another member is likely to send within a few rotations."""
-        ordering = self._ordering
-        changes = self._changes
-        return (
-            now - changes[-1] < TURN_NS
-            and changes[-1] - changes[0] < (CHANGES_MIN - 1) * TURN_NS
-            and now >= self._suspended_until
-            and ordering.level >= MOVING_LEVEL
-            and 1 < len(ordering.members) <= MOVING_MEMBERS_MAX
-            and ordering.seq_unchanged < self._context.settings.seqno_unchanged_const
-        )
