@@ -183,8 +183,6 @@ class TokenHold:
             return
         token = self._loans.accept(loan, store) if self.may_last(now) else None
         if token is None:
-            if self._loans.asked:  # the right is lost now, so do not wait for it
-                self._deadlines[Timer.TOKEN_REQUEST] = 0
             return
         self.token = token
         self.sent = max(0, self._ordering.flow.window - loan.allowance)
