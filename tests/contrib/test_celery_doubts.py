@@ -26,6 +26,7 @@ from tests.support.cases import fuzzed
 from unisono import blocking
 from unisono._base.limits import MIB
 from unisono.contrib._celery import claims
+from unisono.contrib._celery.receipts import RECEIPT_SECONDS
 from unisono.contrib._celery.sending import resolving_doubts
 from unisono.contrib._common import find_connection
 from unisono.store.client.sync.session import Session
@@ -33,6 +34,7 @@ from unisono.store.limits import OBJECT_BYTES
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("store")]
 QUEUE = "celery/queue/celery"
+EMPTY_QUEUE_BYTES = OBJECT_BYTES + 2 * len(QUEUE)
 QUICK_RETRIES = {"interval_start": 0, "interval_step": 0}
 
 
@@ -134,7 +136,25 @@ def test_one_of_several_holders_wins_while_the_store_fills_and_empties(
                     message.ack()
         assert winners == 1
     wait_until(lambda: count_keys("receipts") == count_keys("messages") == 0)
-    wait_until(lambda: measure_queue() <= OBJECT_BYTES + 2 * len(QUEUE), describe=measure_queue)
+    wait_until(lambda: measure_queue() <= EMPTY_QUEUE_BYTES, describe=measure_queue)
+
+
+def test_receipt_of_a_worker_that_dies_in_a_full_store_expires(
+    store: Any,  # noqa: F811  # a fixture
+    app: Celery,  # noqa: F811  # a fixture
+    channel: Any,  # noqa: F811  # a fixture
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    app.send_task("charge")
+    message = channel.basic_get("celery")
+    set_full(is_full=True)
+    with monkeypatch.context() as patch:
+        patch.setattr(Session, "clean_up", lambda *_, **__: None)
+        assert message.claim.persist("charge")
+    message.ack()
+    assert measure_queue() > EMPTY_QUEUE_BYTES
+    store.advance(RECEIPT_SECONDS * 2)
+    wait_until(lambda: measure_queue() <= EMPTY_QUEUE_BYTES, describe=measure_queue)
 
 
 def measure_queue() -> int:

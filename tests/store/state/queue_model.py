@@ -41,7 +41,7 @@ class QueueModel:
         self.level = level
         self.has_retention = False
         self.jobs: dict[int, ModelJob] = {}
-        self.receipts: dict[int, bytes] = {}
+        self.receipts: dict[int, int] = {}
         self.lease = self.last_id = self.failures = 0
 
     def _find(self, ticket: int) -> list[ModelJob]:
@@ -209,13 +209,10 @@ class QueueModel:
             self._supersede(job.key, number)
         return self._delete(number)
 
-    def discard_with_receipt(self, number: int, receipt: bytes) -> bool:
+    def discard_with_receipt(self, number: int, lease: int) -> bool:
         if self.discard(number):
-            self.receipts[number] = receipt
-        return self.receipts.get(number) == receipt
-
-    def delete_receipt(self, number: int) -> None:
-        self.receipts.pop(number, None)
+            self.receipts[lease] = number
+        return self.receipts.get(lease) == number
 
     def _delete(self, number: int) -> bool:
         if (job := self.jobs.pop(number, None)) is None:

@@ -11,7 +11,7 @@ from uuid import uuid4
 
 from unisono import blocking
 from unisono.contrib._celery.store import CeleryStore
-from unisono.store.wire.calls import DictCalls, QueueCalls, Step, make_step
+from unisono.store.wire.calls import DictCalls, LeaseCalls, QueueCalls, Step, make_step
 
 RECEIPT_SECONDS: Final = 30 * 24 * 3600
 """How long a process may be cut off. Only one that dies leaves its receipt for that long."""
@@ -49,21 +49,27 @@ class Receipt:
 class ClaimReceipt(Receipt):
     """A receipt that can take the place of what its write deletes, and so fits into a full store.
 
-    A `Queue` keeps such a receipt without a TTL, so only a full store is asked for that.
+    A `Queue` keeps its receipts on leases, which are outside the quota. Granting one takes a
+    further commit, so only a full store is asked for that.
     """
 
-    _job: tuple[bytes, int] | None = None
-
-    @property
-    def is_in_queue(self) -> bool:
-        """Whether `replace_job` has been tried. Only repeating it can then tell the outcome."""
-        return self._job is not None
+    is_in_queue = False
+    """Whether `replace_job` has been tried. Only repeating it can then tell the outcome."""
+    _lease = 0
 
     def replace_job(self, queue: bytes, job: int) -> bool:
-        """Delete a job, and return True if this call or an earlier one has done so."""
-        self._job = queue, job
-        arguments = job, bytes.fromhex(self._key)
-        return self._keys._session.command(QueueCalls.discard_with_receipt, queue, arguments)
+        """Delete a job, and return True if this call or one that has raised has done so."""
+        session = self._keys._session
+        self.is_in_queue = True
+        if not self._lease:
+            self._lease = session.command(LeaseCalls.grant, "", (float(RECEIPT_SECONDS),))
+        try:
+            is_won = session.command(QueueCalls.discard_with_receipt, queue, (job, self._lease))
+        except blocking.LeaseLost:  # any receipt has expired with it
+            self._lease = 0
+            raise
+        session.clean_up(LeaseCalls.revoke, "", (self._lease,), lease=0)
+        return is_won
 
     def replace_key(self, key: Any) -> bool:
         """Delete a larger item of the receipt's `Dict`. Return False if it is already gone."""
@@ -74,8 +80,5 @@ class ClaimReceipt(Receipt):
 
     def discard(self) -> None:
         """Delete the stored receipt, without waiting for the commit."""
-        if self._job is None:
+        if not self.is_in_queue:  # or it has gone with its lease
             super().discard()
-        else:
-            queue, job = self._job
-            self._keys._session.clean_up(QueueCalls.delete_receipt, queue, (job,), lease=0)
