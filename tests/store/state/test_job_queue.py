@@ -34,17 +34,17 @@ from unisono.store.state.reservations import Reservations
 from unisono.store.wire.calls import JOB_STATES, JobRecord
 from unisono.store.wire.payloads import Failure
 
-RECEIPTS = b"a" * 16, b"b" * 16, b"c" * 16
+RECEIPT_LEASES = 3, 4, 5, 6
 KEYS = "", b"\0"
 
 
 class Replica:
-    """A queue, and the leases 1 and 2."""
+    """A queue, the leases 1 and 2 for its consumers, and the `RECEIPT_LEASES`."""
 
     def __init__(self, level: int = LEVELS.high) -> None:
         self.time, self.level = 0, level
         self.queue = QueueState(table := LeaseTable([]), 0)
-        assert [table.grant(8).id for _ in range(2)] == [1, 2]
+        assert [table.grant(8).id for _ in range(6)] == [1, 2, *RECEIPT_LEASES]
         table.job_origins.follow(b"cluster", level, 0)
 
     def run(self, lease: int, name: str, *calls: tuple[Any, ...], token_base: int = 0) -> list[Any]:
@@ -170,7 +170,7 @@ def check_seed(seed: int, monkeypatch: pytest.MonkeyPatch, level: int = LEVELS.h
     names = [*QueueState.list_commands(level), "put", "put", "reserve", "fail", "release"]
     names += "put_with_key", "put_with_key"
     names = [x for x in names if x not in ("restore", "stage")]  # the tests of imports have them
-    names = [x for x in names if "receipt" not in x]  # they take the place of some deletions
+    names = [x for x in names if "receipt" not in x]  # it takes the place of some deletions
     if seed % 2:  # a successor needs a job with a key at the front
         names = [each for each in names if not each.startswith(("put", "follow_up"))]
         names += ["replace", "replace", "take", "take"] * 3 + ["cancel"]
@@ -180,18 +180,23 @@ def check_seed(seed: int, monkeypatch: pytest.MonkeyPatch, level: int = LEVELS.h
             assert [result] == two.run(model.lease, name, call)
             check_result(model, name, call, result)
 
+    def end_receipts() -> None:
+        while model.receipts:
+            lease, _ = model.receipts.popitem()
+            one.end_lease(lease)
+            two.end_lease(lease)
+
     for step in range(400):
         one.time = two.time = random.randrange(100)
         model.lease, name = random.randint(1, 2), random.choice(names)
         calls = [sample_call(random, name, model) for _ in range(random.randint(1, 3))]
         if name == "discard" and level >= 7 and step % 2:
+            end_receipts()
             name = "discard_with_receipt"
-            calls = [(job, RECEIPTS[step % 3]) for (job,) in calls]
+            calls = [(job, lease) for (job,), lease in zip(calls, RECEIPT_LEASES, strict=False)]
         run(name, calls)
-        for job in [*model.receipts]:
-            run("discard_with_receipt", [(job, RECEIPTS[step % 3])])
-            if step % 7 == 0:
-                run("delete_receipt", [(job,)])
+        for lease, job in [*model.receipts.items()]:
+            run("discard_with_receipt", [(job, lease), (job, RECEIPT_LEASES[-1])])
         model.end_lease(count := int(step % (30 if seed % 2 else 3) == 0))
         for replica in one, two:
             replica.end_lease(model.lease, count)
@@ -206,8 +211,7 @@ def check_seed(seed: int, monkeypatch: pytest.MonkeyPatch, level: int = LEVELS.h
         assert [*one.queue.snapshot()] == [*two.queue.snapshot()]
     for job in model.jobs:
         one.run(1, "discard", (job,))
-    for job in model.receipts:
-        one.run(1, "delete_receipt", (job,))
+    end_receipts()
     assert one.queue.measure() == 0
 
 
@@ -281,7 +285,7 @@ BUGS = {
     "dead letter outlives its replacement": (QueueState, "replace", "dead=dead", "dead=()"),
     "dead letter outlives a success": (QueueState, "discard", "row.attempt and", "False and"),
     "dead letter stays": (job_attempts, "end", "table.retention_ms", "None"),
-    "any receipt wins": (QueueState, "discard_with_receipt", "== receipt", "is not None"),
+    "any claim wins": (QueueState, "discard_with_receipt", "return was_there", "return True"),
     "hanging job moves on": (job_attempts, "_on_deadline", "row.is_running", "False"),
     "hanging job is never charged": (job_attempts, "on_lease_ended", "overdue == [job]", "False"),
 }
@@ -295,12 +299,16 @@ def test_model_finds_bug(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
         list(map(check_seed, range(20), [monkeypatch] * 20))
 
 
-def test_receipt_takes_less_room_than_the_smallest_job() -> None:
+def test_receipt_takes_less_room_than_the_smallest_job_and_ends_with_its_lease() -> None:
     replica = Replica()
     (job,) = replica.run(1, "put", (b"", 0, 1, 0))
     size = replica.queue.measure()
-    assert replica.run(1, "discard_with_receipt", (job, bytes(16))) == [True]
-    assert 0 < replica.queue.measure() < size
+    assert replica.run(1, "discard_with_receipt", (job, 99))[0].startswith("LeaseLost")
+    assert replica.run(1, "discard_with_receipt", (job, 3)) == [True]
+    assert replica.run(1, "discard_with_receipt", (job + 1, 3))[0].startswith("UsageError")
+    assert 0 < replica.queue.measure() < size and replica.queue.list_leases() == [3]
+    replica.end_lease(3)
+    assert replica.queue.measure() == 0 and not replica.queue.has_lease(3)
 
 
 def test_dying_consumers_bury_only_a_job_that_they_were_running() -> None:

@@ -34,6 +34,7 @@ from unisono.store.state.job_table import JobTable
 from unisono.store.state.leases import LeaseTable
 from unisono.store.state.operations import Tick
 from unisono.store.state.reservations import Reservations, validate_distinct
+from unisono.store.state.tables import NumberTable
 from unisono.store.wire.calls import Columns, DumpPage, JobRow, QueueCalls, Wire, as_row, to_wire
 from unisono.store.wire.import_rows import (
     DIFFERENT,
@@ -41,8 +42,6 @@ from unisono.store.wire.import_rows import (
 )
 from unisono.store.wire.keys import StoredKey, validate_number, validate_ttl
 
-_RECEIPT_BYTES: Final = 16
-"""A UUID. It is less than any job takes, so a receipt needs no room of its own."""
 _ERROR_BYTES_AT_QUOTA: Final = 40
 """How much of an error is kept while the store is full. A failure must never be refused."""
 
@@ -268,25 +267,26 @@ class QueueState(JobTable):
         return True
 
     @command(QueueCalls.discard_with_receipt)
-    def discard_with_receipt(self, job: int, receipt: bytes) -> bool:
-        """Delete a job, and return True if this call or one with the same `receipt` has done so.
+    def discard_with_receipt(self, job: int, lease: int) -> bool:
+        """Delete a job, and return True if this call or one with the same `lease` has done so.
 
         A caller that has missed the answer could otherwise not tell its own deletion from that of
-        another consumer, and would either drop the job or run it a second time.
+        another consumer, and would either drop the job or run it a second time. The receipt ends
+        with the lease. It is smaller than any job, and so needs no room of its own.
         """
-        if type(receipt) is not bytes or len(receipt) != _RECEIPT_BYTES:
-            raise UsageError(f"a receipt must have {_RECEIPT_BYTES} bytes")
+        validate_number("the job's ID", job, 0)
+        validate_number("lease", lease, 0)
+        self.leases.attach(lease)
+        self.leases.table.check_use(self._context.lease, lease)
+        receipt = NumberTable.pack(job)
+        if lease in self._receipts:
+            if self._receipts[lease] != receipt:
+                raise UsageError("a lease can have only one receipt in a queue")
+            return True
         was_there = self.discard(job)
         if was_there:
-            self._receipts[job] = receipt
-        return self._receipts.read(job) == receipt
-
-    @command(QueueCalls.delete_receipt)
-    def delete_receipt(self, job: int) -> None:
-        """Delete what `discard_with_receipt` has left, once its caller knows the outcome."""
-        validate_number("the job's ID", job, 0)
-        if job in self._receipts:
-            del self._receipts[job]
+            self._receipts[lease] = receipt
+        return was_there
 
     def is_unsettled(self, job: int) -> bool:
         """Return True if a job exists, and no transaction has decided its outcome."""
@@ -560,12 +560,15 @@ class QueueState(JobTable):
         job_attempts.on_due(self, self._context, self.timers.advance(tick, member, tick_id))
 
     def list_leases(self) -> list[int]:
-        """Return the leases that have reserved jobs."""
-        return [*self.indexes.tickets]
+        """Return the leases that have reserved jobs, or a receipt."""
+        return [*dict.fromkeys(chain(self.indexes.tickets, self._receipts))]
 
     def has_lease(self, lease: int) -> bool:
-        """Return True if `lease` has reserved a job."""
-        return lease in self.indexes.tickets
+        """Return True if `lease` has reserved a job, or has a receipt."""
+        return lease in self.indexes.tickets or lease in self._receipts
 
     def _remove_holdings(self, lease: int, count_max: int) -> int:
+        if lease in self._receipts:
+            del self._receipts[lease]
+            return 1
         return job_attempts.on_lease_ended(self, self._context, lease, count_max)

@@ -91,7 +91,7 @@ class JobTable(ObjectState):
         It is not measured, or the export of a full store would not fit into the same quota.
         """
         self._receipts = NumberTable(self._journal)
-        """What `discard_with_receipt` has left in place of each job."""
+        """The packed ID of the job that `discard_with_receipt` has deleted, by lease."""
         self.timers = JobTimers(self._journal, floor, self._rows)
         self._parts = (self.timers,)
         self.last_id = 0
@@ -129,7 +129,8 @@ class JobTable(ObjectState):
             assert self.timers.find(job), "a delayed job would never become ready"
         assert rows.keys() >= self._keys.keys(), "the key of a deleted job would use memory forever"
         assert rows.keys() >= self._imported.keys(), "an idempotency key would use memory forever"
-        assert not any(job in rows for job in self._receipts), "a job would have two winners"
+        claimed = [*map(NumberTable.unpack, self._receipts.values())]
+        assert len({*claimed} - rows.keys()) == len(claimed), "a job would have two winners"
         self._check_keys(rows)
         self._check_retention()
         assert indexes.superseded == {job for job, row in rows.items() if row.is_superseded}, (
