@@ -483,6 +483,56 @@ def test_a_typed_dict_that_has_lost_a_key_raises(cluster):
         write_derived(cluster, Link, shorten, "dropped")
 
 
+def test_a_record_that_was_taken_out_of_its_parent_keeps_them(cluster):
+    line = open_both(cluster, Order, ORDER)[1].get("k").lines.pop(0)
+    RECENT_READS.sweep()
+    job = cluster.open("q", Queue[Line]).put(line)
+    assert cluster.open("q", Queue).get(job).value == TEA
+
+
+def test_a_summary_with_the_keys_of_a_typed_dict_is_no_copy(cluster):
+    page = open_both(cluster, DictPage, PAGE)[1].get("k")
+    untyped = cluster.open("q", Queue)
+    for jobs in untyped, cluster.open("q", Queue[dict[str, int]]):
+        for summary in dict.fromkeys(page, 0), dict.fromkeys([*page][:1], 0):
+            assert untyped.get(jobs.put(summary)).value == summary
+
+
+def test_a_typed_dict_of_flags_that_is_merged_into_defaults_raises(cluster):
+    class Flags(TypedDict):
+        dark: bool
+
+    flags = open_both(cluster, Flags, {"dark": False, "language": "de"})[1].get("k")
+    with pytest.raises(UsageError, match="'language'"):
+        cluster.open("q", Queue[Flags]).put({"dark": False} | flags | {"dark": True})
+
+
+def test_a_copy_that_refers_to_itself_is_collected(cluster):
+    page = dataclasses.replace(open_both(cluster, Page, PAGE)[1].get("k"))
+    page.itself = page
+    reference = weakref.ref(page)
+    del page
+    gc.collect()
+    assert reference() is None
+
+
+def test_a_watched_class_does_not_refer_to_the_table(cluster):
+    """A library such as cloudpickle would send all remembered values along with the class."""
+    open_both(cluster, Page, PAGE)[1].get("k")
+    assert not any(inspect.ismethod(each.cell_contents) for each in Page.__new__.__closure__)
+
+
+def test_copies_without_weak_references_are_forgotten_too(cluster):
+    page = open_both(cluster, SlottedPage, PAGE)[1].get("k")
+    url = "/".join(["", "next"])  # noqa: FLY002  # an object of its own
+    before = sys.getrefcount(url)
+    for _ in range(5_000):
+        dataclasses.replace(page, url=url)
+    assert sys.getrefcount(url) < before + 1_000
+    RECENT_READS.sweep()
+    assert sys.getrefcount(url) == before
+
+
 def test_copies_are_forgotten_once_the_program_has_dropped_them(cluster):
     page = open_both(cluster, Page, PAGE)[1].get("k")
     kept = dataclasses.replace(page, **NEXT)

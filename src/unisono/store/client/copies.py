@@ -19,6 +19,7 @@ from typing import Any, Final
 from weakref import WeakSet
 
 from unisono.store.wire.declared_types import is_model, list_attributes
+from unisono.store.wire.value_parts import Part
 
 _COPIERS: Final = frozenset(
     {
@@ -87,6 +88,8 @@ def _can_mark(key: object) -> bool:
     return type(key) is str and len(key) > 1  # Python has only one object for a single character
 
 
-def are_copies_seen(record: object) -> bool:
+def are_copies_seen(record: Part) -> bool:
     """Return True if the copies of a record that was read with unknown fields are recognised."""
-    return any(map(_can_mark, record)) if type(record) is dict else type(record) in _WATCHED
+    if type(record.value) is dict:  # `defaults | record` has only its anchors, and not its keys
+        return bool(record.anchors) and any(map(_can_mark, record.digests))
+    return type(record.value) in _WATCHED

@@ -8,10 +8,13 @@ It needs no lock: each change is one operation on a dict, and only its totals ma
 next sweep.
 """
 
+from collections import Counter
 from contextvars import Context, ContextVar
-from operator import gt
+from gc import get_referents
+from operator import gt, sub
 from sys import getrefcount
 from typing import Final, NamedTuple
+from weakref import ref
 
 from unisono._base.limits import KIB, MIB
 from unisono.store.client.copies import mark_keys, watch_class
@@ -20,7 +23,6 @@ from unisono.store.wire.value_parts import Part, is_distinct
 REMEMBERED_BYTES_MAX: Final = 256 * MIB
 """The approximate memory of the table, beyond which it forgets the oldest values."""
 _PART_BYTES: Final = KIB
-_COPY_BYTES: Final = 256
 _SWEEP_BYTES_MIN: Final = 64 * KIB
 _OWN_READS_MAX: Final = 16
 
@@ -28,13 +30,18 @@ _OWN_READS_MAX: Final = 16
 class RememberedValue:
     """A value with unknown fields. Create it while only `root` refers to the value."""
 
-    __slots__ = ("_counts", "_objects", "_read_bytes", "copies", "marks", "parts", "root")
+    __slots__ = (
+        "_counts", "_inner_counts", "_objects", "_read_bytes", "copies", "marks", "parts", "root",
+        "weak_copies",
+    )  # fmt: skip
 
     def __init__(self, root: Part, stored_bytes: int) -> None:
         self.root = root
         self.parts = [part for part in root.walk() if is_distinct(part.value)]
-        self.copies: dict[int, object] = {}
+        self.weak_copies: dict[int, ref[object]] = {}
         """The instances that were made as copies of its records, by their IDs."""
+        self.copies: dict[int, object] = {}
+        """Those that allow no weak reference."""
         self.marks = [
             (key, part)
             for part in self.parts
@@ -47,16 +54,32 @@ class RememberedValue:
         self._objects += [each for part in self.parts for each in part.anchors.values()]
         self._objects += [key for key, _ in self.marks]
         self._counts = [*map(getrefcount, self._objects)]
+        self._inner_counts = self._count_inner_references()
+
+    def _count_inner_references(self) -> list[int]:
+        """Return how often the value's own parts now refer to each of `_objects`."""
+        values = [part.value for part in self.parts]
+        own = {*map(id, values)}
+        referents = get_referents(*values)
+        attributes = [each for each in referents if type(each) is dict and id(each) not in own]
+        counts = Counter(map(id, [*referents, *get_referents(*attributes)]))
+        return [counts[id(each)] for each in self._objects]
 
     @property
     def size_bytes(self) -> int:
         """The approximate memory that the table needs for it."""
-        return self._read_bytes + _COPY_BYTES * len(self.copies)
+        part_bytes = self._read_bytes // max(len(self.parts), 1)
+        return self._read_bytes + part_bytes * len(self.copies)
 
     @property
     def is_used(self) -> bool:
         """Whether the program refers to the value, to anything in it, or to a copy."""
-        return any(map(gt, map(getrefcount, self._objects), self._counts)) or bool(self.copies)
+        counts = [*map(getrefcount, self._objects)]
+        if any(map(gt, counts, self._counts)) or self.copies or self.weak_copies:
+            return True
+        # A part that was taken out of its parent has lost one reference, and may have gained one.
+        outer_counts = map(sub, counts, self._count_inner_references())
+        return any(map(gt, outer_counts, map(sub, self._counts, self._inner_counts)))
 
     @property
     def is_held(self) -> bool:
@@ -111,19 +134,31 @@ class RecentReads:
             self._owners.update(dict.fromkeys(map(id, part.anchors.values()), part))
             if part.unknown:
                 self._sources[id(part.value)] = _Source(part, read)
-                watch_class(type(part.value), self._note_copy)
+                watch_class(type(part.value), _note_copy)
         self._sources.update((id(key), _Source(part, read)) for key, part in read.marks)
         self.reads[read] = None
         self._by_root[id(read.root.value)] = read
         if not is_job:  # a consumer decodes a whole batch before it runs the first handler
             _OWN_READS.set((*_OWN_READS.get(), read)[-_OWN_READS_MAX:])
 
-    def _note_copy(self, original: object, copy: object) -> None:
+    def note_copy(self, original: object, copy: object) -> None:
+        """Give an instance the origin of the one from which it is being copied."""
         source = self._sources.get(id(original))
-        if source and id(copy) not in self._sources:  # a class may hand out an instance again
-            source.read.copies[id(copy)] = copy
-            self._sources[id(copy)] = source
-            self.charge(0)
+        number = id(copy)
+        if source is None or number in self._sources:  # a class may hand out an instance again
+            return
+        read = source.read
+
+        def forget(_: object) -> None:
+            self._sources.pop(number, None)
+            read.weak_copies.pop(number, None)
+
+        try:  # a strong reference would keep a copy that refers to itself alive
+            read.weak_copies[number] = ref(copy, forget)
+        except TypeError:
+            read.copies[number] = copy
+        self._sources[number] = source
+        self.charge(0)
 
     def note_job(self, value: object) -> None:
         """Record that this thread or task now works on the value of a job."""
@@ -186,7 +221,8 @@ class RecentReads:
     def _forget(self, read: RememberedValue) -> None:
         self.reads.pop(read, None)
         self._by_root.pop(id(read.root.value), None)
-        self._forget_copies(read, [*read.copies.values()])
+        living = [each() for each in [*read.weak_copies.values()]]
+        self._forget_copies(read, [*read.copies.values(), *living])
         for key, _ in read.marks:
             self._sources.pop(id(key), None)
         for part in read.parts:
@@ -197,3 +233,8 @@ class RecentReads:
 
 
 RECENT_READS: Final = RecentReads()
+
+
+def _note_copy(original: object, copy: object) -> None:
+    """Stand in for the method, which would take the table into a class pickled by value."""
+    RECENT_READS.note_copy(original, copy)

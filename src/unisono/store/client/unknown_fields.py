@@ -95,8 +95,16 @@ class Draft:
             for child, other in zip(children, equals.get(digest, ()), strict=False):
                 self._link(child, other)
 
-    def _link_copy(self, part: Part, written: Part) -> None:
+    def _find_original(self, written: Part) -> Part | None:
         original = RECENT_READS.find_original(written.value)
+        if original is None or type(written.value) is not dict:
+            return original
+        # Any loop over a `TypedDict` passes its keys on, also to a summary that is no copy of it.
+        is_declared = any(original.digests.keys() <= x for x in self._codec.list_typed_dicts())
+        return original if is_declared else None
+
+    def _link_copy(self, part: Part, written: Part) -> None:
+        original = self._find_original(written)
         relatives = RECENT_READS.list_relatives(written)
         if original and original.digests.keys() <= written.digests.keys():
             # `a | b` has the keys of one record, and may be meant as a copy of the other.
@@ -197,7 +205,7 @@ class _Matcher:
         moved = [part for root in deleted for part in root.walk() if part.extras]
         # The record of another key may be equal by chance, as the settings of two users are.
         self._lookalikes = _group_by_digest(at_hand if is_job else moved)
-        self._suspects = [*moved, *(x for x in at_hand if not are_copies_seen(x.value))]
+        self._suspects = [*moved, *(x for x in at_hand if not are_copies_seen(x))]
         """The parts for which any stranger of their class may stand."""
         self._origins: dict[Part, Part] = {}
         self._strangers: list[Part] = []
