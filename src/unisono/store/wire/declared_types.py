@@ -76,6 +76,24 @@ def has_records(type_: object) -> bool:
     return False
 
 
+def list_typed_dicts(type_: object) -> list[frozenset[str]]:
+    """Return the keys of each `TypedDict` in a type, at any depth."""
+    found = []
+    seen = []
+    waiting = [type_]
+    while waiting:
+        if (each := waiting.pop()) in seen:
+            continue
+        seen.append(each)
+        kind: Any = get_origin(each) or each
+        if isinstance(kind, type) and is_record(kind):
+            waiting += list_fields(each).values()
+            if hasattr(kind, "__total__"):
+                found.append(frozenset(kind.__annotations__))
+        waiting += [unwrap(each), *get_args(each)]
+    return found
+
+
 def list_fields(type_: object) -> dict[str, object]:
     """Return the type of each field of a record, with all of its constraints as annotations."""
     kind: Any = get_origin(type_) or type_

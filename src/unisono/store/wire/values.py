@@ -28,6 +28,7 @@ from unisono.store.wire.declared_types import (
     is_model,
     list_attributes,
     list_copied_fields,
+    list_typed_dicts,
 )
 from unisono.store.wire.exact_values import ExactEncoder
 from unisono.store.wire.keys import StoredKey, decode_key, encode_key
@@ -78,6 +79,7 @@ class Codec:
         "has_records",
         "is_constrained",
         "is_typed",
+        "list_typed_dicts",
     )
 
     def __init__(self, type_: object = Any) -> None:
@@ -92,6 +94,7 @@ class Codec:
         """Whether a value can have ignored some of its stored fields."""
         self.is_typed = type_ is not Any and type_ is not object
         self.is_constrained: Callable[[], bool] = cache(lambda: has_constraints(type_))
+        self.list_typed_dicts = cache(lambda: list_typed_dicts(type_))
         if self.is_typed:
             schema = Schema(type_)
             self.from_plain = schema.from_plain
