@@ -199,6 +199,41 @@ def test_memories_of_a_large_cluster_are_bounded_and_leave_no_hole() -> None:
     assert times == [*range(40 - MESSAGES_MAX, 40)]
 
 
+def recall_rings(nodes: Nodes, *delays: int) -> list[float]:
+    """Restart node 1, and return the times of the rings after answers that took `delays`."""
+    nodes.observers[NodeId(1)] = nodes.create(NodeId(1), 2)
+    for seconds in delays:
+        nodes.pulled(seconds * SECOND)
+        nodes.now = Nanos(nodes.now + SECOND)
+    return [x["start"] - EPOCH_NS / SECOND for x in nodes.known()["observations"] if "ring" in x]
+
+
+def test_late_answer_does_not_date_the_rings_for_good() -> None:
+    nodes = Nodes()
+    nodes.log(2, LogEvent.VIEW_INSTALLED, 1, 4, "Members joined: 1 2")
+    nodes.wait(5)
+    assert recall_rings(nodes, 8, 0) == [0]
+
+
+def test_ring_that_is_too_old_for_its_age_is_left_out() -> None:
+    nodes = Nodes()
+    for day in (0, 60):
+        nodes.now = Nanos(day * 86_400 * SECOND)
+        nodes.log(2, LogEvent.VIEW_INSTALLED, 1, day, "Members joined: 1 2")
+    nodes.now = Nanos(100 * 86_400 * SECOND)
+    assert recall_rings(nodes, 0) == [60 * 86_400]
+
+
+def test_flapping_link_does_not_displace_the_rings() -> None:
+    nodes = Nodes()
+    nodes.log(2, LogEvent.VIEW_INSTALLED, 1, 4, "Members joined: 1 2")
+    for _ in range(40):
+        nodes.wait(70)
+        for event in (LogEvent.LINK_DOWN, LogEvent.LINK_UP) * 9:
+            nodes.log(2, event, 1, 0)
+    assert recall_rings(nodes, 0) == [0]
+
+
 def test_peers_do_not_learn_which_client_is_lagging() -> None:
     nodes = Nodes()
     nodes.log(2, LogEvent.CLIENT_BACKLOG_STARTED, 2, 77, "pid 77, group payroll")

@@ -191,20 +191,27 @@ class Exchange:
         shared = [item for item in self._history if item.subject.kind not in _LOCAL_KINDS]
         self.push([node], shared, now)
         if request.uptime_ns is not None:
-            recalled = self._list_memories(node, incarnation, now - request.uptime_ns)
             header = _HEADER.pack(memories.MESSAGE_TYPE, self._incarnation)
-            self._send([node], memories.encode_memories(header, recalled, now))
+            for part in self._list_memories(node, incarnation, now - request.uptime_ns):
+                self._send([node], memories.encode_memories(header, part, now))
         row = encode_row(self._incarnation, request, wall_ns, *self._read_row(now))
         self._send([node], list(row))
 
-    def _list_memories(self, node: NodeId, incarnation: int, started_at: int) -> list[Memory]:
-        """Return what a peer lacks, newest first, so that a cut leaves no hole in the history."""
+    def _list_memories(
+        self, node: NodeId, incarnation: int, started_at: int
+    ) -> Iterator[list[Memory]]:
+        """Yield what a peer lacks in three parts, so that a flapping link displaces no ring.
+
+        Each has the newest first, so that a cut leaves no hole in the history.
+        """
         rings = [each for each in self._history if each.ring and each.start < started_at]
         repeated = [x for x in self._history if x.earlier and x.subject.kind not in _LOCAL_KINDS]
-        own = *rings[-RINGS_MAX:], *map(_without_private_detail, repeated)
-        recalled = [Memory(self._me, self._incarnation, each) for each in own]
-        recalled += self.peers[node].list_former(node, incarnation)
-        return sorted(recalled, key=lambda memory: -memory.incident.last)
+        repeated.sort(key=lambda incident: incident.last)
+        for own in rings[-RINGS_MAX:], [*map(_without_private_detail, repeated)]:
+            yield [Memory(self._me, self._incarnation, each) for each in reversed(own)]
+        # What it has said of itself explains its departures, and comes before its links.
+        former = self.peers[node].list_former(node, incarnation)
+        yield sorted(former, key=lambda x: (x.incident.subject.node != node, -x.incident.last))
 
     def _send(self, nodes: Iterable[NodeId], messages: list[bytes]) -> None:
         self._outbox += [
@@ -266,10 +273,11 @@ class PeerReports:
                 yield Memory(node, incarnation, replace(incident, end=end))
 
     def on_ring(self, incarnation: int, ring: Incident) -> None:
-        """Store a ring. One that is known keeps its time, which would vary with the delay."""
+        """Store a ring. Its time is late by the delay of the answer, so the earliest is best."""
         self._on_incarnation(incarnation)
-        if all(each.number != ring.number for each in self.rings):
-            self.rings = sorted([*self.rings, ring], key=lambda each: each.number)[-RINGS_MAX:]
+        rings = {each.number: each for each in self.rings}
+        rings[ring.number] = min(rings.get(ring.number, ring), ring, key=lambda each: each.start)
+        self.rings = [rings[number] for number in sorted(rings)[-RINGS_MAX:]]
 
     def on_row(self, incarnation: int, row: RowPart, now: Nanos, wall_ns: int) -> None:
         """Store a part of the row, which a peer sends after its incidents."""

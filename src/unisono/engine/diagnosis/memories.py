@@ -21,8 +21,8 @@ from unisono.engine.incidents import Kind
 from unisono.engine.net.links.events import CONTROL_BYTES_MAX
 
 MESSAGE_TYPE: Final = 4
-MESSAGES_MAX: Final = 12
-"""The size of one answer. In a large cluster, every peer may send one."""
+MESSAGES_MAX: Final = 8
+"""The size of each of the three parts of an answer. In a large cluster, every peer may send one."""
 DETAIL_BYTES_MAX: Final = 160
 _U32_MAX: Final = 0xFFFF_FFFF
 _ONGOING: Final = _U32_MAX
@@ -62,8 +62,10 @@ def decode_uptime(data: bytes) -> int | None:
 
 
 def encode_memories(header: bytes, memories: Iterable[Memory], now: Nanos) -> list[bytes]:
-    """Return the messages that carry as many of the first `memories` as fit into one answer."""
-    return [*islice(_pack(header, (_encode(each, now) for each in memories)), MESSAGES_MAX)]
+    """Return the messages that carry as many of the first `memories` as fit into one part."""
+    # One whose age does not fit, after 49 days, would get a false time.
+    recent = (each for each in memories if (now - each.incident.start) // MS < _ONGOING)
+    return [*islice(_pack(header, (_encode(each, now) for each in recent)), MESSAGES_MAX)]
 
 
 def _pack(header: bytes, records: Iterable[bytes]) -> Iterator[bytes]:
@@ -83,7 +85,7 @@ def _encode(memory: Memory, now: Nanos) -> bytes:
     """Return the record, or nothing if its ring has too many nodes to count them."""
 
     def age(at: int | None) -> int:
-        return _ONGOING if at is None else max(0, min((now - at) // MS, _ONGOING - 1))
+        return _ONGOING if at is None else max(0, (now - at) // MS)
 
     reporter, incarnation, incident = memory
     kind, node, link = incident.subject
