@@ -1,9 +1,11 @@
 """Tests for the mutation harness, and that each mutant is caught."""
 
+from functools import partial
 from pathlib import Path
 
 import pytest
 
+from tests.engine.totem import test_loans
 from tests.mutants import results
 from tests.mutants.ais import AIS, AIS_GROUP
 from tests.mutants.catalogue import MUTANTS, PACKAGES
@@ -83,16 +85,28 @@ def test_cargo_mutant_is_caught(mutant: Mutant) -> None:
     assert is_caught_in_conversation(mutant, range(500))
 
 
+RARE_RACES = {
+    "loan-copy-accepted": test_loans.test_copy_of_a_loan_is_refused,
+    "loan-after-recall": test_loans.test_loan_that_arrives_after_the_recall_is_refused,
+    **dict.fromkeys(
+        ("recall-ends-early", "recall-ends-at-former-borrower"),
+        test_loans.test_nobody_else_sends_until_the_recall_has_reached_the_borrower,
+    ),
+}
+"""The mutants of loans for which the generator needs many seeds, and a test that stages each."""
+
+
 @pytest.mark.mutant
 @pytest.mark.long
 @pytest.mark.parametrize("mutant", LOANS, ids=lambda mutant: mutant.name)
 def test_loan_mutant_is_caught(mutant: Mutant) -> None:
-    for seed in range(300):
+    generated = [partial(run_turns, seed) for seed in range(100)]
+    for run in [RARE_RACES[mutant.name]] if mutant.name in RARE_RACES else generated:
         try:
             with mutant.applied():
-                run_turns(seed)
+                run()
         except (Violation, AssertionError):  # the latter if the ring has stopped or changed
-            run_turns(seed)  # it must pass without the mutant
+            run()  # it must pass without the mutant
             return
     pytest.fail("the mutant survived")
 

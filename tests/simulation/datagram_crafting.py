@@ -31,6 +31,7 @@ _FIELDS: Final[dict[int, dict[str, tuple[int, str]]]] = {
         "fcc": (45, "<I"),
         "retrans_flg": (49, "<I"),
         "rtr_entries": (53, "<I"),
+        "recall_hops": (57, "<I"),  # only in a recall, which has no requests
     },
     wire.TYPE_MCAST: {
         "system_from": (13, "<I"),
@@ -59,6 +60,14 @@ _FIELDS: Final[dict[int, dict[str, tuple[int, str]]]] = {
     },
     wire.TYPE_HOLD_CANCEL: {"rep": (13, "<I"), "ring_seq": (17, "<Q")},
     wire.TYPE_ACK: {"rep": (13, "<I"), "ring_seq": (17, "<Q"), "seq": (25, "<I")},
+    wire.TYPE_LOAN_REQUEST: {"rep": (13, "<I"), "ring_seq": (17, "<Q")},
+    wire.TYPE_LOAN: {
+        "rep": (13, "<I"),
+        "ring_seq": (17, "<Q"),
+        "visit": (25, "<I"),
+        "seq": (29, "<I"),
+        "allowance": (33, "<I"),
+    },
 }
 
 

@@ -17,7 +17,15 @@ from unisono._base.log_events import LogEvent
 from unisono.engine.ring_interface import Leave, Left
 from unisono.engine.totem import State, wire
 from unisono.engine.totem.loans import LOAN_MEMBERS_MIN, LOSS_PENALTY_NS, Role
-from unisono.engine.totem.wire import LOAN_LEVEL, Loan, LoanRequest, Mcast, RingMessage, Token
+from unisono.engine.totem.wire import (
+    LOAN_LEVEL,
+    HoldCancel,
+    Loan,
+    LoanRequest,
+    Mcast,
+    RingMessage,
+    Token,
+)
 
 
 def logged(ring: Ring, event: LogEvent) -> int:
@@ -178,12 +186,35 @@ def test_copy_of_a_loan_is_refused() -> None:
     assert_same_deliveries(ring, 4)
 
 
+def test_nobody_else_sends_until_the_recall_has_reached_the_borrower() -> None:
+    """The borrower misses the hold cancel, and goes on sending."""
+    ring = lent_to_node_4()
+    take_turns(ring, (6,), 1, 0)
+    ring.run(1)
+    ring.lose = lambda _source, target, message: (
+        target == 6 and isinstance(message, HoldCancel | LoanRequest)
+    )
+    ring.send(5, b"waiting")
+    for _ in range(10):
+        ring.send(6, b"borrowed")
+        ring.inject(1, wire.encode_hold_cancel(HoldCancel(ring.machines[1].ring, NodeId(5))))
+        ring.run(HOP_NS / MS)
+    assert_same_deliveries(ring, 13)
+
+
 def test_members_that_compete_make_the_token_rotate() -> None:
     ring = lent_to_node_4()
     for number in (2, 3, 5, 6, 1, 4):
         ring.send(number, b"at once")
     ring.run_until(ring.all_have(7), limit_ms=1)
     assert logged(ring, LogEvent.TOKEN_RECALLED) == 1
+
+
+def test_message_that_exceeds_the_congestion_window_asks_for_no_loan() -> None:
+    ring = formed(6, LOAN_LEVEL)
+    ring.send(4, bytes(100_000))
+    ring.run_until(ring.all_have(1), limit_ms=3)
+    assert not logged(ring, LogEvent.TOKEN_LENT)
 
 
 def test_borrower_with_a_long_queue_gets_the_real_token() -> None:

@@ -111,11 +111,15 @@ class Loans:
     def try_ask(self, store: SortQueue, now: Nanos) -> bool:
         """Ask the last sender for a loan, or return False if only a rotation will do."""
         me = self._context.me
-        holder = self._ordering.holder
+        ordering = self._ordering
+        holder = ordering.holder
         if not self.is_allowed or holder == me or store.aru != store.high:
             return False
         if now - self._gaps.last_loss_at < LOSS_PENALTY_NS:
             return False
+        room_bytes = ordering.congestion.budget_bytes - ordering.sent_bytes
+        if ordering.queues.current.bytes_waiting > room_bytes:
+            return False  # the rest would have to wait for a recall and a further rotation
         self.asked = holder
         request = LoanRequest(store.ring, me, holder)
         self._context.effects.append(SendTo(holder, encode_loan_request(request)))
