@@ -44,7 +44,7 @@ CAMPAIGNS: Final = (
     Campaign("knet", "ring", 3, ring.knet, ("TOKEN_LOADED",), 50, shrink=ring.shrink_knet),
     Campaign("congestion", "ring", 0.25, ring.congestion, ("MESSAGE_SLICED",), 30),
     Campaign("cargo", "ring", 0.25, ring.cargo, ("TOKEN_LOADED",), 10),
-    Campaign("turns", "ring", 0.5, ring.turns, TURNS, 30),
+    Campaign("loans", "ring", 0.5, ring.turns, TURNS, 30),
     Campaign("links", "ring", 0.25, ring.links),
     Campaign("key-rotation", "ring", 0.25, ring.key_rotation),
     Campaign("quorum", "ring", 1.5, ring.quorum),
