@@ -47,6 +47,11 @@ class Sighting(NamedTuple):
         return [item for report in self.doctor["daemons"].values() for item in report["findings"]]
 
     @property
+    def notes(self) -> list[str]:
+        """Doctor's notes about all daemons and the member."""
+        return [note for report in self.doctor["daemons"].values() for note in report["notes"]]
+
+    @property
     def diagnosis(self) -> str:
         """Doctor's verdicts and findings, one on each line."""
         states = [f"{name} is {report['state']}" for name, report in self.doctor["daemons"].items()]
@@ -66,6 +71,8 @@ class Site:
         self.network = lab.network
         self.healthy, self.failed = lab.nodes[0], lab.nodes[-1]
         self.members: dict[int, Process] = {}
+        self.loads: list[Process] = []
+        """Processes that only use CPU time."""
         self.is_running = False
         self.skews = dict.fromkeys(lab.nodes, 0)
         """How many seconds the programs of each host add to the wall clock."""
@@ -121,14 +128,14 @@ class Site:
     def power_off(self) -> None:
         """End every process at once, and so all memory of incidents, and mend the network."""
         programs = self.lab.programs if isinstance(self.lab, DeviceLab) else {}
-        processes = [*self._views, *self.members.values(), *programs.values()]
+        processes = [*self._views, *self.loads, *self.members.values(), *programs.values()]
         processes += self.lab.daemons.values()
         for number in (signal.SIGSTOP, signal.SIGKILL):
             for process in processes:
                 process.send_signal(number)
         for process in processes:
             process.wait(SECONDS_MAX)
-        for table in (self._views, self.members, programs, self.lab.daemons):
+        for table in (self._views, self.loads, self.members, programs, self.lab.daemons):
             table.clear()
         for n in self.lab.nodes:
             self.lab.log(n).unlink(missing_ok=True)

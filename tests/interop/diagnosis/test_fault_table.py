@@ -4,6 +4,7 @@ Each tool must come to name the cause, as far as it can be known on that host, a
 falsehood on the way. The last node of a cluster fails, and the first one is healthy.
 """
 
+import os
 import re
 import signal
 import time
@@ -25,6 +26,9 @@ PAGE_SECONDS_MAX = 30
 COMMAND_SECONDS_MAX = 15
 """How much longer than the page the commands may take to agree."""
 ARBITER = 3
+BUSY_LOOP = "while kill -0 $PPID 2>&-; do :; done"
+"""It ends with its parent, whose time is limited."""
+BUSY_LOOPS = 4
 HEALTHY_TITLE = r"^[^\n]*: (ring quorate, store healthy|ring quorate|store healthy)\n"
 LOAD = {"paused", "slow_disk"}
 """The causes that a process measures on itself, and that a busy machine really has."""
@@ -66,6 +70,15 @@ def kill_member(site: Site) -> None:
 
 def freeze_member(site: Site) -> None:
     site.members[3].send_signal(signal.SIGSTOP)
+
+
+def crowd_daemon(site: Site) -> None:
+    """Confine the daemon to a processor with busy loops of its own priority."""
+    pid, processor = site.lab.daemons[3].pid, max(os.sched_getaffinity(0))
+    os.sched_setaffinity(pid, [processor])
+    os.setpriority(os.PRIO_PROCESS, pid, os.nice(0))
+    loop = "timeout", "--foreground", "100", "taskset", "-c", processor, "sh", "-c", BUSY_LOOP
+    site.loads += [site.network.host(3).start(*loop) for _ in range(BUSY_LOOPS)]
 
 
 def partition(site: Site) -> None:
@@ -176,6 +189,14 @@ ON_DAEMONS = (
             "Timed out waiting for the daemon",
         ),
     ),
+    Row(
+        "busy host",
+        crowd_daemon,
+        "latency",
+        f"{RING_FAULT}|{EXITED}",
+        everywhere(""),  # only doctor on that host can measure it, but none may blame another
+        Says("", r"waits \S+ ms for a processor", ""),
+    ),
     *NETWORK_FAULTS,
 )
 WITHOUT_DAEMONS = (
@@ -285,7 +306,8 @@ def await_commands(site: Site, row: Row, expected: dict[int, Says]) -> None:
         is_last, missing = time.monotonic() > deadline, []
         for n, seen in site.look().items():
             assert_truthful(site, row, seen)
-            pairs = zip(expected[n], (seen.status, seen.diagnosis, seen.summary), strict=True)
+            doctor = "\n".join([seen.diagnosis, *seen.notes])
+            pairs = zip(expected[n], (seen.status, doctor, seen.summary), strict=True)
             missing += [
                 f"host {n} lacks {x!r}\n{seen}" for x, text in pairs if not re.search(x, text)
             ]

@@ -33,6 +33,7 @@ from unisono._base.errors import (
 from unisono._daemon.host import LocalHost, SystemResolver
 from unisono._daemon.instance import Instance
 from unisono._os.command import find_program
+from unisono._os.linux.endpoint import Endpoint
 from unisono._os.linux.process import lock_holder
 from unisono._os.text_file import read_text
 from unisono.ais import blocking
@@ -43,6 +44,7 @@ from unisono.cli.doctor.evidence import Evidence
 from unisono.cli.doctor.host_network import inspect_network
 from unisono.cli.doctor.network_rules import check_network
 from unisono.cli.doctor.process_rules import process_name
+from unisono.cli.doctor.processor_waits import check_waits
 from unisono.cli.doctor.report import Cause, Commands, Finding, Report, State, find_tool, query
 from unisono.cli.doctor.ring_rules import RECENT_MINUTES, examine, is_reforming
 from unisono.cli.doctor.service_rules import examine_ais, examine_fencing
@@ -55,7 +57,12 @@ from unisono.cli.doctor.unit_rules import (
 )
 from unisono.cli.host_services import AIS_CONFIG_FILE
 from unisono.engine.client.daemon_status import check_ring_status, find_process, read_status
-from unisono.engine.client.discovery import connect_stream, libqb_endpoint, status_endpoint
+from unisono.engine.client.discovery import (
+    connect_stream,
+    libqb_endpoint,
+    status_endpoint,
+    stream_endpoint,
+)
 from unisono.engine.client.sync.node import connect
 from unisono.engine.commands.local_config import configuration_file
 from unisono.engine.config.load import LoadedConfig, load
@@ -101,6 +108,8 @@ class Daemon(NamedTuple):
     """The possible PID files of the system-wide daemon."""
     examine: Callable[[Commands, float], Report]
     """Analyses the status over a number of minutes. Raises UnisonoError if there is no status."""
+    endpoint: Callable[[Path | None], Endpoint]
+    """Returns a socket of an instance, to which a connection wakes the daemon."""
 
 
 def check_daemon(
@@ -113,7 +122,8 @@ def check_daemon(
     commands = Commands(daemon.name, daemon.unit, instance)
     try:
         try:
-            return daemon.examine(commands, minutes)
+            report = daemon.examine(commands, minutes)
+            return _extend(report, *check_waits(commands, daemon.endpoint(instance)))
         except ConnectionLost:
             report = _check_absent(daemon, commands, config)
     except (UnisonoError, OSError) as error:
@@ -259,7 +269,13 @@ def _examine_fencing(commands: Commands, _minutes: float) -> Report:
 
 
 RING: Final = Daemon(
-    "unisonod", "unisono", "-c", configuration_file, (str(Instance().pid_file),), _examine_ring
+    "unisonod",
+    "unisono",
+    "-c",
+    configuration_file,
+    (str(Instance().pid_file),),
+    _examine_ring,
+    stream_endpoint,
 )
 AIS: Final = Daemon(
     "unisono-aisd",
@@ -268,6 +284,7 @@ AIS: Final = Daemon(
     lambda: AIS_CONFIG_FILE,
     ("/run/unisono-aisd/pid",),
     _examine_ais,
+    ais_status_endpoint,
 )
 FENCING: Final = Daemon(
     "unisono-fenced",
@@ -276,6 +293,7 @@ FENCING: Final = Daemon(
     lambda: Path("/etc/fence_virt.conf"),
     FENCED_PID_FILES,
     _examine_fencing,
+    fenced_endpoint,
 )
 
 
