@@ -11,7 +11,7 @@
 #   make mutants        inject each known bug and find a seed for which a checker detects it
 #   make model          check the models of replication and fencing with spin (15 minutes; MODEL_ARGS=--quick)
 #   make bench          compare performance with Corosync; bench/README.md has the other benchmarks
-#   make docs           build the documentation, with warnings as errors, and run its examples
+#   make docs           build the documentation, with warnings as errors
 #   make deb            build the packages for Debian 13 in build/deb (as root, except on Debian 13)
 #   make rewrite        format the code and regenerate all generated files
 #   make setup          install the development tools and, as root, the programs to test against

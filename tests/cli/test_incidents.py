@@ -276,14 +276,12 @@ def test_period_has_its_bounds_and_its_end(length: float, margin: float, extent:
     assert format_event(event, START) == [(format_time(START, START), f"down ({extent})")]
 
 
-@in_one_test(
-    "advice",
-    ["; there is no member either (set it)", ". Restart it", ": is it running? (instance: /run)"],
-)
-def test_gap_leaves_the_advice_to_the_summary(advice: str) -> None:
+def test_gap_leaves_long_advice_to_the_summary() -> None:
+    advice = ": is it running?" + " Restart it." * 20
     snapshot = history_of(f"Cannot connect to unisonod{advice}").snapshot
     (gap,) = snapshot.events
-    assert gap.text == "no response from the daemon: Cannot connect to unisonod"
+    assert gap.text.startswith("no response from the daemon: Cannot connect to unisonod")
+    assert gap.text.endswith(" ...") and len(gap.text) <= 100
     assert snapshot.summary.problems[0].endswith(advice)
 
 

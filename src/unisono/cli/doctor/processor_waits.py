@@ -64,7 +64,7 @@ def _suggest_priority(commands: Commands) -> str:
     if commands.name == "unisonod":
         change = f"remove `sched_rr: no` and look for a refused priority in {commands.log}"
     else:
-        change = "give it a higher CPU weight, as its own unit does"
+        change = "give it a CPU weight, as the drop-in cpu-weight.conf does"
     return f"Reduce this host's load, or {change}"
 
 

@@ -6,9 +6,9 @@ them, and the times in which it got no answer. All times are on the viewer's wal
 
 from __future__ import annotations
 
-import re
 from collections import defaultdict, deque
 from dataclasses import replace
+from textwrap import shorten
 from typing import TYPE_CHECKING, Final
 
 from unisono._os.command import printable
@@ -29,8 +29,8 @@ SKEW_SECONDS_MIN: Final = 1.0
 """A smaller difference between two clocks cannot be told from the delay of a response."""
 SAME_START_SECONDS: Final = 10.0
 """How far the start of one incident can differ between two responses."""
-_ADVICE: Final = re.compile(r"(; |\. | \(|: (is it|check|run|see|restart) ).*", re.DOTALL)
-"""What follows the failure in an error. The summary has it, for as long as it is of use."""
+GAP_TEXT_CHARS_MAX: Final = 100
+"""An error may end with long advice. The summary has all of it, for as long as it is of use."""
 
 
 class Gaps:
@@ -45,7 +45,7 @@ class Gaps:
     def begin(self, text: str, at: float) -> None:
         """Record that there is no answer. This is idempotent."""
         if not self._is_ongoing():
-            text = printable(_ADVICE.sub("", text))
+            text = printable(shorten(text, GAP_TEXT_CHARS_MAX, placeholder=" ..."))
             self.events.append(Event(self._kind, True, None, text, at, at, None, True))
 
     def end(self, at: float) -> None:
