@@ -6,7 +6,6 @@ from contextlib import ExitStack
 from typing import Any
 
 from bench.breadth.lab import BIN, Lab, row
-from tests.rigs.processes.programs import poll
 
 STARTS = 3
 """The number of VMs that are started in one step."""
@@ -79,9 +78,6 @@ def fencing_cluster(lab: Lab, n: int) -> None:
     def make_ring(kinds: str, **options: Any) -> RingLab:
         return lab.enter_context(RingLab(kinds, totem=LONG_TIMEOUTS, **options))
 
-    if "fence_virt" in lab.peers:
-        with ExitStack() as stack:
-            use_cpg_backend(lab, stack, n)
     hosts = Hosts(make_ring, "uuu")
     with lab.timed("start, per VM", n):
         lab.enter_context(hosts)
@@ -105,41 +101,6 @@ def fencing_cluster(lab: Lab, n: int) -> None:
         hosts.lab.run(1, str(BIN / "unisono"), "status", "--seconds=0", "--instance=/run/fenced")
     with lab.timed("idle, per second", 4):
         time.sleep(4)
-
-
-def use_cpg_backend(lab: Lab, stack: ExitStack, n: int) -> None:
-    """fence_virtd on Corosync. Its VMs come from a file, so only requests that read are timed."""
-    from bench.breadth.fenced import describe_domain
-    from tests.interop.fencing.fencing_cluster import STARTS_MAX, VIRTD, FencingCluster
-    from tests.rigs.namespaces.ring import LONG_TIMEOUTS, RingLab
-
-    hosts = FencingCluster(
-        lambda kinds, **more: stack.enter_context(RingLab(kinds, totem=LONG_TIMEOUTS, **more)),
-        "ccc",
-    )
-    stack.push(hosts)
-    hosts.lab.form()
-    for host in hosts.hosts:
-        numbers, space = range(n * (host - 1) // 3, n * host // 3), hosts.network.host(host)
-        domains = "".join(map(describe_domain, numbers))
-        space.path("/run/node.xml").write_text(f"<node>{domains}</node>")
-        text = VIRTD.replace("/default", "/run/node.xml").replace("virtd_key", "key")
-        space.path("/run/virtd.conf").write_text(text)
-        argv = "fence_virtd", "-F", "-f", "/run/virtd.conf", "-p", "/run/virtd.pid"
-        for _ in range(STARTS_MAX):  # it sometimes hangs as it starts
-            process = hosts.daemons[host] = space.start(*argv, log=hosts.log(host))
-            if poll(lambda: hosts.ask("status", f"vm{numbers[0]}", 2) == 0, 2, 0.1):
-                break
-            process.kill()
-            process.wait()
-    daemons = *hosts.daemons.values(), *hosts.lab.daemons.values()
-    lab.pids["fence_virt"] = [each.pid for each in daemons]
-    for action in "status", "list", "monitor":
-        with lab.timed(action, 3, "fence_virt"):
-            for host in range(3):
-                assert hosts.ask(action, f"vm{n * host // 3}") == 0, action
-    with lab.timed("idle, per second", 2, "fence_virt"):
-        time.sleep(2)
 
 
 @row(10, 100)
