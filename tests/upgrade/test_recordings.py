@@ -322,8 +322,12 @@ RING_ENCODERS: dict[type, Callable[[Any], bytes]] = {
 
 
 def with_unused_fields(message: dict[str, Any]) -> dict[str, Any]:
-    """Add the fields of an mcast that the decoder skips. A recording that has them must have 0."""
+    """Add the fields of an mcast that the decoder skips. A recording that has them must have 0.
+
+    A token from before level 5 must be read as neither moving nor a recall.
+    """
     if "cargo" in message:
+        message = {"keeps_moving": False, "recall_hops": 0} | message
         return message | {"cargo": [*map(with_unused_fields, message["cargo"])]}
     return {"node_id": 0, "target": 0} | message if "this_seqno" in message else message
 
