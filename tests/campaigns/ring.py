@@ -17,6 +17,7 @@ from tests.engine.services.test_quorum_enumeration import options, walk
 from tests.simulation.administration import run as administrator
 from tests.simulation.administration.history import draw_history
 from tests.simulation.bottleneck import run_congested
+from tests.simulation.campaign_cluster import CampaignCluster
 from tests.simulation.checkers.splits import QuorumNotified
 from tests.simulation.conversation import run_conversation
 from tests.simulation.cuts import one_way_cuts, run_cuts
@@ -51,6 +52,10 @@ incidents = check_ring_histories
 def _pick(cases: Sequence[T], seed: int) -> T:
     """Return one case. Consecutive seeds cover them all, in a shuffled order."""
     return Random(0).sample(cases, len(cases))[seed % len(cases)]
+
+
+def _count_log_events(cluster: CampaignCluster) -> Counter[str]:
+    return Counter({event.name: n for event, n in cluster.world.log_events.items()})
 
 
 def _draw_plan(
@@ -119,15 +124,15 @@ def shrink_knet(seed: int, seconds: float, **options: str) -> str:
 
 
 def congestion(seed: int) -> Counter[str]:
-    return Counter({event.name: n for event, n in run_congested(seed).world.log_events.items()})
+    return _count_log_events(run_congested(seed))
 
 
 def cargo(seed: int) -> Counter[str]:
-    return Counter({event.name: n for event, n in run_conversation(seed).world.log_events.items()})
+    return _count_log_events(run_conversation(seed))
 
 
 def turns(seed: int) -> Counter[str]:
-    return Counter({event.name: n for event, n in run_turns(seed).world.log_events.items()})
+    return _count_log_events(run_turns(seed))
 
 
 def links(seed: int) -> None:
@@ -139,9 +144,10 @@ def key_rotation(seed: int) -> None:
     check_convergence(seed)
 
 
-def quorum(seed: int) -> None:
-    outcome = run_votes(voting_plan(seed))
+def quorum(seed: int) -> Counter[str]:
+    outcome = run_votes(voting_plan(seed, has_clients=seed % 3 == 0))
     assert outcome.ok, outcome.text
+    return Counter(outcome.log_events)
 
 
 def quorum_walk(seed: int) -> None:
@@ -176,8 +182,8 @@ def device_info(seed: int) -> None:
     test_device_info.test_members_agree_after_changes_splits_and_restarts(seed)
 
 
-def overlaps(seed: int) -> None:
-    run_overlaps(seed)
+def overlaps(seed: int) -> Counter[str]:
+    return _count_log_events(run_overlaps(seed, has_senders=seed % 2 == 1))
 
 
 def cuts(seed: int) -> None:

@@ -103,9 +103,13 @@ class BottleneckCluster(CampaignCluster):
 
 
 def run_congested(seed: int) -> BottleneckCluster:
-    """Slow a port down in the middle of a transfer, perhaps crash a node, and check the outcome."""
+    """Slow a port down in the middle of a transfer, perhaps crash a node, and check the outcome.
+
+    On odd seeds, the ring is large enough for loans, and the transfer may find the token lent.
+    """
     random = Random(seed)
-    cluster = BottleneckCluster(random.randint(2, 5))
+    lends = seed % 2 == 1
+    cluster = BottleneckCluster(random.randint(5, 7) if lends else random.randint(2, 5))
     nodes = list(cluster.nodes)
     senders = random.sample(nodes, random.randint(1, len(nodes)))
     cluster.transfer(Port(10_000, 10_000_000), random.choice((0.2, 1.5)), *senders)
@@ -115,12 +119,19 @@ def run_congested(seed: int) -> BottleneckCluster:
         loss=random.choice((0, 0, 0.01, 0.05)),
         drops_tokens=random.random() < 0.5,
     )
+    if lends:
+        _take_turns(cluster, random)
     cluster.offer(1, *senders)
-    for _ in range(random.randint(1, 20)):
-        cluster.send(random.choice(nodes), random.choice((50, 20_000)), safe=random.random() < 0.5)
-        cluster.run_until(cluster.now + random.randrange(5 * MS))
+    _take_turns(cluster, random)
     if random.random() < 0.5:
         cluster.kill(random.choice(nodes))
     assert cluster.run_until_settled(cluster.now + 60 * SECOND), cluster.network.port
     cluster.conclude()
     return cluster
+
+
+def _take_turns(cluster: BottleneckCluster, random: Random) -> None:
+    nodes = list(cluster.nodes)
+    for _ in range(random.randint(1, 20)):
+        cluster.send(random.choice(nodes), random.choice((50, 20_000)), safe=random.random() < 0.5)
+        cluster.run_until(cluster.now + random.randrange(5 * MS))

@@ -25,8 +25,11 @@ def _require_presence(bystanders: set[NodeId], view: Installed) -> None:
         raise Violation("bystanders stay", view.time, str(view))
 
 
-def run_overlaps(seed: int) -> None:
-    """Stop and start two nodes repeatedly, one during the other's ring change. Raises Violation."""
+def run_overlaps(seed: int, *, has_senders: bool = False) -> GrayCluster:
+    """Stop and start two nodes repeatedly, one during the other's ring change. Raises Violation.
+
+    With `has_senders`, the nodes take turns to send, so that a change can find the token lent.
+    """
     random = Random(seed)
     nodes = [NodeId(number) for number in range(1, random.randint(4, 6) + 1)]
     pair = random.sample(nodes, 2)
@@ -36,7 +39,10 @@ def run_overlaps(seed: int) -> None:
     deployment = Deployment(random.choice(("knet", "ust")), failover_ms)
     checkers = [*ring_checkers(), *group_checkers()]
     cluster = gray_cluster(nodes, deployment, seed=seed, checkers=checkers)
-    cluster.stop_probes()
+    if has_senders:
+        cluster.probes_in_turn = True
+    else:
+        cluster.stop_probes()
     cluster.form()
     cluster.trace.listen(Installed, partial(_require_presence, {*nodes} - {*pair}))
     if delay_ms:
@@ -51,6 +57,7 @@ def run_overlaps(seed: int) -> None:
         cluster.run_until(cluster.now + 2 * change_ns)
         if not cluster.run_until_converged(cluster.now + 10 * SECOND):
             raise cluster.liveness.fail(cluster.now, "the running nodes did not form a ring")
+    return cluster
 
 
 def _stop_or_start(cluster: GrayCluster, node: NodeId) -> None:

@@ -1,4 +1,4 @@
-"""Fast simulator runs that have no workload and check only quorum decisions."""
+"""Fast simulator runs that check only quorum decisions."""
 
 from dataclasses import replace
 
@@ -9,12 +9,15 @@ from unisono.testing.simulator.checkers import Liveness, group_checkers
 from unisono.testing.simulator.trace import Listener
 
 
-def voting_plan(seed: int) -> Plan:
-    """Return the seed's plan with votequorum and no clients. Odd seeds use only partitions."""
+def voting_plan(seed: int, *, has_clients: bool = False) -> Plan:
+    """Return the seed's plan with votequorum. Odd seeds use only partitions.
+
+    Clients make a run slower, but only their messages cause the token to be lent.
+    """
     plan = draw_plan(Request(seed, stack=SERVICES))
     if seed % 2 or is_byzantine(plan.faults, is_secure=False):
         plan = draw_plan(Request(seed, stack=SERVICES, profile="regroups"))
-    return replace(plan, votequorum=True, actions=())
+    return replace(plan, votequorum=True, actions=plan.actions if has_clients else ())
 
 
 def run_votes(plan: Plan, watcher: Listener | None = None) -> Outcome:
