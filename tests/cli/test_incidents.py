@@ -232,6 +232,18 @@ def test_link_that_fails_soon_after_a_partition_counts_once(first: int, count: i
     assert (event.text, event.extent) == ("host3 to host2: link_down", "lasted 10 s to 14 s")
 
 
+def test_reason_of_a_later_exclusion_does_not_apply_to_an_earlier_one() -> None:
+    """The report of a repeated exclusion has only the latest reason."""
+    reports = without_third(-60, -45)
+    for each in reports:
+        if each["kind"] == "excluded":
+            each |= {"count": 2, "earlier": [[each["last"], each["end"]]]}
+            each |= {"last": START - 20, "end": START - 18, "detail": "excluded: partition"}
+    *_, first = read_incidents(seen_from(1, *reports), None).events
+    assert (first.text, first.verdict) == ("host3 was cut off", "silent")
+    assert not any("partition" in each.text for each in first.consequences)
+
+
 def test_exclusion_is_listed_under_the_loss_that_has_led_to_it() -> None:
     loss = during("loss", 1, 3, -60, -12, link=0)
     (event,) = read_incidents(seen_from(1, loss, *without_third(-30, -10)), None).events

@@ -56,6 +56,11 @@ class Occurrence(NamedTuple):
         """The node that has made the report."""
         return self.report["reporter"]
 
+    @property
+    def is_latest(self) -> bool:
+        """Whether the report has no later occurrence, which may have replaced its detail."""
+        return self.start >= self.report["last"]
+
 
 def split_report(report: IncidentStatus) -> list[Occurrence]:
     """Return the known occurrences, oldest first. A peer's report has only the first and last."""
@@ -488,7 +493,7 @@ class RingHistory:
         details: dict[str, str] = {}
         for each in symptoms:
             is_own_word = each.kind in (Kind.STOPPED, Kind.PAUSED) and each.node == each.reporter
-            is_exclusion = each.kind == Kind.EXCLUDED and each.node in nodes
+            is_exclusion = each.kind == Kind.EXCLUDED and each.node in nodes and each.is_latest
             is_link_fault = each.kind in LINK_KINDS - {Kind.LINK_DOWN, Kind.NO_CONTACT}
             if is_own_word or is_exclusion or is_link_fault:
                 details.setdefault(each.kind, printable(each.report["detail"]))
@@ -574,9 +579,12 @@ def _is_separate_outage(outage: Occurrence, departure: Departure) -> bool:
 def _find_verdict(nodes: Set[int], symptoms: Sequence[Occurrence]) -> str:
     """Return the reason for an exclusion, or else `silent` if the links have gone down."""
     exclusions = [x for x in symptoms if x.kind == Kind.EXCLUDED and x.node in nodes]
+    has_lost_links = any(each.kind == Kind.LINK_DOWN for each in symptoms)
+    if has_lost_links:  # they say more than a reason that may be that of a later exclusion
+        exclusions = [each for each in exclusions if each.is_latest]
     if exclusions:
         return exclusions[0].report["detail"].rpartition(" ")[2]
-    return "silent" if any(each.kind == Kind.LINK_DOWN for each in symptoms) else ""
+    return "silent" if has_lost_links else ""
 
 
 def _is_partial(departure: Departure, symptoms: Sequence[Occurrence]) -> bool:
