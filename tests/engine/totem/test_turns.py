@@ -65,6 +65,14 @@ def test_token_rests_again_when_one_node_sends_or_none(senders: tuple[int, ...])
     assert total(ring, "token_visits") == visits
 
 
+def test_token_rests_with_a_sender_that_sends_several_messages_in_its_turn() -> None:
+    ring = formed()
+    take_turns(ring, (1, 2, 3), 9, 1)
+    for sender in (1, 2, 3) * 3:
+        take_turns(ring, (sender,), 3, 0.1)
+        assert take_turns(ring, (sender,), 3, 0.1) == 0
+
+
 @in_one_test("gap_ms", [tenths / 10 for tenths in range(20, 29)])
 def test_message_as_the_token_comes_to_rest_waits_for_no_timer(gap_ms: float) -> None:
     ring = formed()

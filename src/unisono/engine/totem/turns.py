@@ -68,6 +68,10 @@ class Turns:
             is_pattern = now - self._changes[0] < CHANGES_WITHIN_NS
             rotations = self._context.settings.seqno_unchanged_const // ROTATIONS_DIVISOR
             self._rotations_left = rotations if is_pattern else 0
+        else:
+            # One write of pmxcfs is several messages, and each would wait for a moving token.
+            self._changes.extend([-NEVER] * CHANGES_MIN)
+            self._rotations_left = 0
 
     def mark(self, token: Token, now: Nanos) -> None:
         """Decide, as the member that would hold the token, whether it keeps moving."""
