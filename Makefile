@@ -2,8 +2,8 @@
 #
 #   make demo           kill a node of the cluster engine, then the primary of the store, and check the results
 #   make check          check formatting, lint, types, layering, spelling and conventions (under a minute)
-#   make test           run the quick tests, which need neither root nor external programs (four minutes)
-#   make test-all       run the rest of CI's tests: root, interoperability, browser and long (24 minutes)
+#   make test           run the quick tests, which need neither root nor external programs (six minutes)
+#   make test-all       run the rest of CI's tests: root, interoperability, browser and long (26 minutes)
 #   make release-check  run the slow tests in tests/release, and the quick tests with other versions (root, 100 minutes)
 #   make extended-check run the remaining slow tests, such as outside suites and booted guests (root, a day)
 #   make fuzz           run every generator with fresh seeds until Ctrl-C, or for MINUTES; ONLY=store selects some
@@ -58,12 +58,12 @@ check:
 
 test:
 	@$(call install,dev)
-	@echo 'about four minutes on two idle cores'
+	@echo 'about six minutes on two idle cores'
 	@UNISONO_EXAMPLES=25 $(PYTEST) -n $(WORKERS) --ignore tests/tidy -m "not (root or interop or long or slow)" $(PYTEST_ARGS)
 
 # Most of these tests wait for daemons. tests/support/scheduling.py explains the number of workers.
 test-all: setup
-	@echo 'about 24 minutes on two idle cores; failures are reported immediately'
+	@echo 'about 26 minutes on two idle cores; failures are reported immediately'
 	@$(PYTEST) -n $$((4 * $(WORKERS))) -m "(root or interop or long) and not slow" $(PYTEST_ARGS)
 
 release-check: setup
