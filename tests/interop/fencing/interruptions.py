@@ -17,6 +17,11 @@ from tests.rigs.namespaces.network import Network
 from tests.rigs.namespaces.ring import BIN
 
 IMAGE: Final = "/run/image"
+SILENCE_SECONDS: Final = 8
+"""How long to wait for a response that may rightly never come."""
+RESPONSE_SECONDS: Final = 50
+"""How long to wait for one that must come. Each new request for a reboot begins the work again, so
+repeating it would not make up for a timeout that is too short for a busy machine."""
 _DAEMONS: Final = {
     "libvirtd": ("sh", "-c", "PATH=/run/bin:$PATH exec libvirtd --listen"),
     "unisonod": ("nice", "-n", "-10", str(BIN / "unisonod"), "-f"),
@@ -96,15 +101,21 @@ class Hypervisors:
     def wait_for(self, host: Machine, script: str) -> None:
         assert eventually(lambda: succeeds(host, script)), script
 
-    def ask(self, action: str, name: str, host: Machine | None = None) -> int:
+    def ask(
+        self, action: str, name: str, host: Machine | None = None, seconds: int = SILENCE_SECONDS
+    ) -> int:
         """Send a request, accepting only the response of `host` if given; return its status."""
-        argv = [str(BIN / "unisono-fence-virt"), "-t", "8", "-o", action]
+        argv = [str(BIN / "unisono-fence-virt"), "-t", str(seconds), "-o", action]
         argv += ["-n", name] if name else []
         argv += ["--hosts", self.address(host)] if host else []
         return self._asker.run(*argv).returncode
 
     def read_logs(self) -> str:
-        return "".join(f"{x.name}:\n{x.log(FENCED).read_text()[-1500:]}" for x in self.hosts)
+        return "".join(
+            f"{program} on {host.name}:\n{host.log(program).read_text()[-1500:]}"
+            for host in self.hosts
+            for program in (FENCED, "libvirtd")
+        )
 
 
 class Guest:

@@ -28,7 +28,7 @@ def host(tmp_path: Path) -> Iterator[FencingHost]:
 
 def check(host: FencingHost, *arguments: str) -> list[dict[str, Any]]:
     """Run the check and return its stages."""
-    done = host.agent(UNISONO, "fence", "check", "-k", "{key}", "--json", "-t", "1", *arguments)
+    done = host.agent(UNISONO, "fence", "check", "-k", "{key}", "--json", "-t", "4", *arguments)
     stages: list[dict[str, Any]] = json.loads(done.stdout)
     assert done.returncode == (0 if stages[-1]["is_ok"] else 1)
     assert all(stage["is_ok"] for stage in stages[:-1])

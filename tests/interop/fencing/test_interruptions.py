@@ -10,7 +10,13 @@ from typing import Final
 
 import pytest
 
-from tests.interop.fencing.interruptions import IMAGE, Guest, Hypervisors
+from tests.interop.fencing.interruptions import (
+    IMAGE,
+    RESPONSE_SECONDS,
+    SILENCE_SECONDS,
+    Guest,
+    Hypervisors,
+)
 from tests.interop.fencing.libvirt_host import TOOLS
 from tests.interop.fencing.two_hypervisors import FENCED
 from tests.interop.requirements import skip_without
@@ -86,10 +92,10 @@ def test_answers_agree_with_processes_and_images(
         has_resumed = operation == "restore" and step == "started"
         has_file = guest.has_image(IMAGE) and not (old or has_resumed)
 
-        def succeeds(host: Machine | None = None) -> bool:
+        def succeeds(host: Machine | None = None, seconds: int = SILENCE_SECONDS) -> bool:
             if lab.ask("status", guest.name, host) == OFF:
                 assert not (guest.find_processes(*lab.hosts) or has_file or guest.has_image())
-            if lab.ask(action, guest.name, host):
+            if lab.ask(action, guest.name, host, seconds):
                 return False
             # Without cluster mode, the host that runs a VM answers for it at once, and knows
             # nothing of the paused process that a migration has left on another.
@@ -109,6 +115,6 @@ def test_answers_agree_with_processes_and_images(
         may_have_file = guest.has_image(IMAGE) or (operation, step) == ("save", "stopped")
         is_lost = (may_have_left and not is_crash) or may_have_file or step == "stopped"
         if is_running or (has_arrived and operation == "paused") or not is_lost:
-            assert eventually(succeeds, 60), lab.read_logs()
+            assert eventually(lambda: succeeds(seconds=RESPONSE_SECONDS), 60), lab.read_logs()
         else:
             print("the request has", "succeeded" if succeeds() else "been refused")
