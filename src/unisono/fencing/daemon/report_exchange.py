@@ -113,6 +113,8 @@ class ReportExchange:
         self._secrets: dict[str, list[bytes]] = {}
         self._tags: dict[bytes, tuple[bytes, list[str]]] = {}
         """The secret and the VMs behind each tag."""
+        self._proofs: dict[bytes, tuple[bytes, bytes]] = {}
+        """The tag of each secret, and this host's proof of it."""
         self._published: dict[str, Presence] = {}
         self._is_complete = False
         self._repeat_at = 0.0
@@ -146,6 +148,13 @@ class ReportExchange:
         """Return the queries that a scan which begins after this call can answer."""
         return [self._incoming.popleft() for _ in range(len(self._incoming))]
 
+    def is_report_due(self) -> bool:
+        """Return True if all VMs must be reported: once again, or on a link that is new."""
+        if self._channel.refresh():
+            self._published = {}
+            return True
+        return self._now() >= self._repeat_at
+
     def publish(self, queries: Iterable[tuple[bytes, Report]]) -> None:
         """Reply to the queries, and report what has changed."""
         was_complete, self._is_complete = self._is_complete, not self._runs.inventory.errors
@@ -171,11 +180,16 @@ class ReportExchange:
         names = {identity: record.name for identity, record in records.items()}
         if names == self._names:
             return
-        self._names, self._secrets, self._tags = names, {}, {}
+        self._names = names
+        self._secrets = {}
+        self._tags = {}
+        self._proofs = {}
         for identity, record in records.items():
             self._secrets[identity] = derive_secrets(record.name, record.uuid, self._keys)
             for secret in self._secrets[identity]:
-                self._tags.setdefault(make_tag(secret), (secret, []))[1].append(identity)
+                tag = make_tag(secret)
+                self._tags.setdefault(tag, (secret, []))[1].append(identity)
+                self._proofs[secret] = tag, make_tag(secret, self._signer.host)
 
     def _send_all(self, kind: ReportKind, identities: Iterable[str]) -> None:
         secrets = [secret for identity in identities for secret in self._secrets[identity]]
@@ -186,9 +200,9 @@ class ReportExchange:
         """Report the VMs with these secrets, and return the datagram's digest."""
         host, entries = self._signer.host, []
         for secret in secrets:
-            tag = make_tag(secret)
+            tag, proof = self._proofs[secret]
             presence = max(map(self._runs.presence, self._tags[tag][1]))
-            entries.append(ReportEntry(tag, make_tag(secret, host), presence))
+            entries.append(ReportEntry(tag, proof, presence))
         is_complete, nonce = not self._runs.inventory.errors, nonce or os.urandom(NONCE_BYTES)
         data = self._signer.encode(Report(host, kind, is_complete, time.time_ns(), nonce, entries))
         self._duplicates.append(digest_datagram(data))
