@@ -52,13 +52,27 @@ def describe_machine(record: dict[str, Any]) -> str:
     return f"{record['processors']} cores ({record['processor']}){disk}.\nVersions: {versions}"
 
 
-def render_breadth(file: Path = RESULTS) -> dict[str, str]:
-    """Return the blocks that show rows of `bench.breadth`.
-
-    A row can have two records: the latest beside a peer, and the latest with two sizes.
-    """
+def read_breadth(file: Path) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return each row's latest record beside a peer, and each large row's latest with two sizes."""
     compared = read_published(file, "breadth", lambda *row: any(tables.list_pairs(*row)))
-    grown = read_published(file, "breadth", lambda _, runs: len(runs) > 1)
+    grown = read_published(
+        file, "breadth", lambda x, runs: x in tables.LARGE_ROWS and len(runs) > 1
+    )
+    return compared, grown
+
+
+def drop_superseded(file: Path = RESULTS) -> None:
+    """Delete the published records that no page shows any more. The git history keeps them."""
+    latest = [read_published(file, each) for each in ("applications", "queues", "waiting")]
+    shown = [record for each in (*latest, *read_breadth(file)) for record in each.values()]
+    lines = file.read_text().splitlines(keepends=True)
+    records = zip(lines, map(json.loads, lines), strict=True)
+    file.write_text("".join(line for line, x in records if x in shown or not x.get("published")))
+
+
+def render_breadth(file: Path = RESULTS) -> dict[str, str]:
+    """Return the blocks that show rows of `bench.breadth`."""
+    compared, grown = read_breadth(file)
     rows, large = ({x: each[x]["breadth"][x] for x in each} for each in (compared, grown))
     scope = f"\nThese are the worst of {len(rows)} rows that were measured beside a peer.\n"
     blocks = {
@@ -107,6 +121,7 @@ def render_files(records: dict[str, Any]) -> dict[Path, str]:
 
 def write() -> None:
     """Update the files."""
+    drop_superseded()
     for path, text in render_files(read_published()).items():
         path.write_text(text)
 

@@ -25,11 +25,14 @@ def test_worst_rows_show_one_step_of_each_row_at_its_larger_size() -> None:
 
 
 def test_run_beside_a_peer_leaves_the_growth_at_large_sizes(tmp_path: Path) -> None:
-    runs = [{"100": row("none", load=1), "1000": row("none", load=2)}, {"10": row(load=3)}]
+    runs = [{"100": row("none", load=1), "1000": row("none", load=2)}]
+    runs += [{"10": row(load=9)}, {"10": row(load=3)}]
     run = {"published": True, "rounds": 1, "commit": "abc", "python": "3", "versions": []}
     run |= {"processor": "Z80", "processors": 1}
     file = tmp_path / "results.jsonl"
     file.write_text("\n".join(json.dumps(run | {"breadth": {"refill": x}}) for x in runs))
+    pages.drop_superseded(file)
+    assert len(file.read_text().splitlines()) == 2
     blocks = pages.render_breadth(file)
     assert "| 1,000 MB | 2.00 (load) |" in blocks["large"]
     assert "| 10 MB | 0 of 1 | load | Redis, durable |" in blocks["features"]
