@@ -64,7 +64,7 @@ test:
 # Most of these tests wait for daemons. tests/support/scheduling.py explains the number of workers.
 test-all: setup
 	@echo 'about 26 minutes on two idle cores; failures are reported immediately'
-	@$(PYTEST) -n $$((4 * $(WORKERS))) -m "(root or interop or long) and not slow" $(PYTEST_ARGS)
+	@$(PYTEST) -n $$((3 * $(WORKERS))) -m "(root or interop or long) and not slow" $(PYTEST_ARGS)
 
 release-check: setup
 	@$(call install,guests)

@@ -138,6 +138,15 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     os.environ["XDG_STATE_HOME"] = next(item.config.stash[STATE_HOMES])
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
+    """Hide CI from pytest while a mutant runs. A full diff of its failure can take minutes."""
+    with pytest.MonkeyPatch.context() as patch:
+        if item.get_closest_marker("mutant"):
+            patch.delenv("CI", raising=False)
+        return (yield)
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_makereport(item: pytest.Item) -> None:
     """Reduce a test's figures to plain types, because xdist cannot send even a `Counter`."""

@@ -23,7 +23,7 @@ run types "$bin/mypy" --no-error-summary
 run layers "$bin/lint-imports" --no-cache
 run spelling "$bin/codespell" src tests tools examples bench model docs debian README.md \
   CONTRIBUTING.md RELEASING.md CHANGELOG.md SECURITY.md Makefile noxfile.py pyproject.toml
-run tidy "$bin/pytest" -q -p no:randomly -p no:cacheprovider tests/tidy
+run tidy "$bin/pytest" -q -n 2 -p no:randomly -p no:cacheprovider tests/tidy
 
 if [ "${#failed[@]}" -gt 0 ]; then
   printf '%d of the checks failed: %s\n' "${#failed[@]}" "${failed[*]}"
