@@ -17,12 +17,14 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-PINNED: Final = "f6659c239c96d34713105144534f9d2f4df60f2e"
-"""The commit of the previous release. See RELEASING.md."""
 RELEASE_0_5: Final = "d90ebc8819281b554ded63cb72657dca557d83a9"
 """The commit of 0.5.0, which creates stores at level 4, the oldest data that must open."""
 RELEASE_0_6: Final = "2c48491d1f063a696ac3a02a2d2dd326cf795832"
 """The commit of 0.6.0, which creates stores at level 5."""
+RELEASE_0_7: Final = "f6659c239c96d34713105144534f9d2f4df60f2e"
+"""The commit of 0.7.0, whose ring has no loans."""
+PINNED: Final = RELEASE_0_7
+"""The commit of the previous release. See RELEASING.md."""
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 BUILD: Final = ROOT / "build" / "upgrade" / os.environ.get("PYTEST_XDIST_WORKER", "main")
