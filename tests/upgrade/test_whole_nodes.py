@@ -1,4 +1,6 @@
-"""Nodes that run unisonod, unisono-aisd and a member are upgraded as docs/how-to/upgrade.md says.
+"""Nodes that run all three daemons and a member are upgraded as docs/how-to/upgrade.md says.
+
+Fencing is in cluster mode. It fences a VM after each step, and is asked while each node is down.
 
 One client of the store writes and keeps one lock from before the first stop until after the raise
 of the level. It has the new release, because the raise is refused while an old client runs.
@@ -12,6 +14,7 @@ import pytest
 
 from tests.upgrade.ais import Ais
 from tests.upgrade.deployment import Deployment
+from tests.upgrade.fencing import Fencing
 from tests.upgrade.hosts import CLIENT_HOST, NODES, Hosts
 from tests.upgrade.load import CREDENTIALS, DATA_DIR, KEY_FILE
 from tests.upgrade.members import SERVED, StandaloneMembers
@@ -32,13 +35,16 @@ with blocking.connect(sys.argv[1], credentials=sys.argv[2], timeout=120) as clus
 
 
 class WholeNodes(Deployment):
-    """All three services, each with the clients and the checks that it has on its own."""
+    """All four services, each with the clients and the checks that it has on its own."""
 
     def __init__(self, hosts: Hosts, old: Release, new: Release) -> None:
         super().__init__(hosts, old, new)
         self.ring, self.ais = SecureRing(hosts, old, new), Ais(hosts, old, new)
         self.store = StandaloneMembers(hosts, old, new)
-        self.ring.installed = self.ais.installed = self.store.installed = self.installed
+        self.fencing = Fencing(hosts, old, new)
+        self._services = self.ring, self.fencing, self.ais, self.store
+        for service in self._services:
+            service.installed = self.installed
         self.store_clients: dict[Release, list[str]] = {}
 
     def process(self, n: int) -> str:
@@ -46,8 +52,9 @@ class WholeNodes(Deployment):
 
     def start(self, n: int, release: Release) -> None:
         """Start the services on top of a unisonod that is running."""
-        aisd = release.command(self.ais.daemon), *self.ais.arguments(n)
-        self.hosts.start(self.ais.process(n), n, *aisd)
+        for service in self.fencing, self.ais:
+            argv = release.command(service.daemon), *service.arguments(n)
+            self.hosts.start(service.process(n), n, *argv)
         options = "--key-file", KEY_FILE, "--data-dir", DATA_DIR, "--serve", SERVED[n - 1]
         member = release.command("unisono"), "member", "--daemon", *options
         self.hosts.start(self.store.process(n), n, *member)
@@ -69,14 +76,19 @@ class WholeNodes(Deployment):
     def stop(self, n: int) -> None:
         self.store.stop(n)
         self.hosts.stop(self.ais.process(n))
+        self.hosts.stop(self.fencing.process(n))
         self.ring.stop(n)
+
+    def check_absence(self, n: int) -> None:
+        super().check_absence(n)
+        self.fencing.check_absence(n)
 
     def start_clients(self, release: Release) -> list[str]:
         self.store_clients[release] = names = self.store.start_clients(release)
         return [*names, *self.ring.start_clients(release), *self.ais.start_clients(release)]
 
     def check_cluster(self) -> None:
-        for service in self.ring, self.ais, self.store:
+        for service in self._services:
             service.check_cluster()
 
     def store_level(self) -> int:
