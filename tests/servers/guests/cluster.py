@@ -1,4 +1,4 @@
-"""A Pacemaker cluster on the two guests, with sbd, DLM, GFS2 and the observed resources.
+"""A Pacemaker cluster on the two guests, with sbd, DLM, GFS2 or OCFS2, and the observed resources.
 
 `job` must run on one node at a time and prefers `one`. With fencing by disk, a floating address
 moves with it. `writer` runs on both nodes. The timeouts are several times the usual ones, because
@@ -38,22 +38,19 @@ _SERVICE: Final = f"""<group id="service">
 </group>"""
 _OPERATIONS: Final = """<op_defaults><meta_attributes id="operations">
   <nvpair id="timeout" name="timeout" value="300s"/></meta_attributes></op_defaults>"""
-_STORAGE: Final = """
-<clone id="everywhere">
-  <meta_attributes id="clone"><nvpair id="interleave" name="interleave" value="true"/>
-  </meta_attributes>
-  <group id="storage">
-    <primitive id="dlm" class="ocf" provider="pacemaker" type="controld"/>
-    <primitive id="gfs2" class="ocf" provider="heartbeat" type="Filesystem">
-      <instance_attributes id="mount">
-        <nvpair id="device" name="device" value="/dev/vdc"/>
-        <nvpair id="directory" name="directory" value="/mnt/shared"/>
-        <nvpair id="fstype" name="fstype" value="gfs2"/>
-      </instance_attributes>
-    </primitive>
-    <primitive id="writer" class="ocf" provider="guest" type="workload"/>
-  </group>
-</clone>"""
+_MOUNT_AND_WRITER: Final = """
+<primitive id="{kind}" class="ocf" provider="heartbeat" type="Filesystem">
+  <instance_attributes id="mount">
+    <nvpair id="device" name="device" value="/dev/vdc"/>
+    <nvpair id="directory" name="directory" value="/mnt/shared"/>
+    <nvpair id="fstype" name="fstype" value="{kind}"/>
+  </instance_attributes>
+</primitive>
+<primitive id="writer" class="ocf" provider="guest" type="workload"/>"""
+_MAKE_FILE_SYSTEM: Final = {
+    "gfs2": "mkfs.gfs2 -O -K -j 2 -J 8 -p lock_dlm -t lab:shared /dev/vdc",
+    "ocfs2": "mkfs.ocfs2 -F -N 2 -J size=8M --cluster-stack=pcmk --cluster-name=lab /dev/vdc",
+}
 _FENCE_DEVICE: Final = """
 <primitive id="poison" class="stonith" type="fence_sbd"><instance_attributes id="sbd">
   <nvpair id="devices" name="devices" value="/dev/vdb"/>
@@ -103,19 +100,33 @@ def _cib(fencing: Fencing, resources: str, constraints: str) -> str:
 </configuration><status/></cib>"""
 
 
-def start(lab: GuestPair, fencing: Fencing) -> None:
-    """Boot and configure both guests, and wait until all resources are running."""
+def above_dlm(resources: str) -> str:
+    """Return a clone that starts DLM on every node, and then `resources`."""
+    return f"""<clone id="everywhere">
+  <meta_attributes id="clone"><nvpair id="interleave" name="interleave" value="true"/>
+  </meta_attributes>
+  <group id="storage">
+    <primitive id="dlm" class="ocf" provider="pacemaker" type="controld"/>{resources}
+  </group>
+</clone>"""
+
+
+def boot(lab: GuestPair, fencing: Fencing) -> str:
+    """Boot both guests, prepare sbd's disk, and return the script that configures their ring."""
     lab.power_on(*lab.guests)
-    lab.one.run(
-        f"sbd -d /dev/vdb -1 {WATCHDOG_SECONDS} -4 {FENCING_SECONDS} create\n"
-        "mkfs.gfs2 -O -K -j 2 -J 8 -p lock_dlm -t lab:shared /dev/vdc"
-    )
-    if fencing == "disk":
-        script = corosync_conf({"one": 1, "two": 1}, "two_node: 1")
-        script += "echo SBD_DEVICE=/dev/vdb >>/etc/default/sbd\n"
-    else:  # Self-fencing needs a real majority, so only `one` may fail.
-        script = corosync_conf({"one": 1, "two": 2}, "wait_for_all: 1")
-    start_services(lab, script, fencing, (_SERVICE if fencing == "disk" else JOB) + _STORAGE)
+    lab.one.run(f"sbd -d /dev/vdb -1 {WATCHDOG_SECONDS} -4 {FENCING_SECONDS} create")
+    if fencing == "watchdog":  # Self-fencing needs a real majority, so only `one` may fail.
+        return corosync_conf({"one": 1, "two": 2}, "wait_for_all: 1")
+    script = corosync_conf({"one": 1, "two": 1}, "two_node: 1")
+    return script + "echo SBD_DEVICE=/dev/vdb >>/etc/default/sbd\n"
+
+
+def start(lab: GuestPair, fencing: Fencing, file_system: str = "gfs2") -> None:
+    """Boot and configure both guests, and wait until all resources are running."""
+    script = boot(lab, fencing)
+    lab.one.run(_MAKE_FILE_SYSTEM[file_system])
+    storage = above_dlm(_MOUNT_AND_WRITER.format(kind=file_system))
+    start_services(lab, script, fencing, (_SERVICE if fencing == "disk" else JOB) + storage)
     wait_for_progress(lab, job=lab.one, writers=lab.guests)
 
 
