@@ -79,7 +79,7 @@ CAMPAIGNS: Final = (
     Campaign("leased-pair", "store", 0.5, store.leased_pair, LEASED_READS, 20),
     Campaign("slow-members", "store", 1, store.slow_members, ("lines", "disks"), 40),
     Campaign("intruders", "store", 0.25, store.intruders, ("refusals", "recovery"), 16),
-    Campaign("replication-ring", "store", 1.5, store.full_stack, ("responses",)),
+    Campaign("replication-ring", "store", 1.5, store.full_stack, ("responses", "loans"), 20),
     Campaign("objects", "store", 2, store.objects, ("calls", "committed", "aborted"), 50),
     Campaign("sealed-objects", "store", 0.75, store.sealed_objects, ("calls",), 6, rate=30),
     Campaign("survival", "store", 0.75, store.survival, ("writes",), 6, rate=100),

@@ -23,6 +23,7 @@ from tests.simulation.replication.ledger import Ledger
 from tests.simulation.replication.plan import HOSTS, Action, Plan
 from unisono import LeaseLost, Queue, StorageError
 from unisono._base.ids import MS, SECOND, NodeId
+from unisono._base.log_events import LogEvent
 from unisono.engine.config.settings import RingSettings
 from unisono.replication import replica as replica_module
 from unisono.replication.driver import ReplicaDriver
@@ -73,7 +74,8 @@ def run_on_full_stack(plan: Plan, directory: Path, log: Any = lambda text: None)
         patch.object(Host, "open_direct", open_planned_channel),
     ):
         cluster.run(main())
-    return director.counters + Counter(responses=director.history.acknowledged)
+    loans = cluster._world.world.log_events.get(LogEvent.TOKEN_LENT, 0)
+    return director.counters + Counter(responses=director.history.acknowledged, loans=loans)
 
 
 class Application:
