@@ -47,8 +47,9 @@ def fencing(lab: Lab, n: int) -> None:
                 with lab.timed(action, 5, system):
                     for i in range(5):
                         ask(action, f"vm{n - 1 - i}")
-            with lab.timed("idle, per second", 10, system):  # the daemon reports once in that time
-                time.sleep(10)
+            if system == "unisono":  # fence_virtd uses no time at all, which gives no ratio
+                with lab.timed("idle, per second", 10):  # the daemon reports once in that time
+                    time.sleep(10)
             host.stop()  # a daemon's connections share only the default node, with one VM
             host.configure(configuration.replace(f"{lab.dir}/node.xml", "/default"))
             host.start()

@@ -43,7 +43,6 @@ class FakeHypervisor:
 
     error_message = ""
     can_overlap = False
-    has_events = False
 
     def __init__(self, *machines: Machine, location: str = "memory") -> None:
         self.location = location

@@ -34,7 +34,7 @@ from unisono.fencing.core.last_runs import (
 from unisono.fencing.daemon import state_files
 from unisono.fencing.daemon.hypervisors.hypervisor import Ending
 from unisono.fencing.daemon.report_exchange import ReportChannel
-from unisono.fencing.daemon.standalone import POLL_SECONDS, StandaloneBackend
+from unisono.fencing.daemon.standalone import StandaloneBackend
 from unisono.fencing.daemon.state_files import LastRunsFile
 from unisono.fencing.wire.protocol import DEVSTATUS, OFF, ON, REBOOT, STATUS
 
@@ -49,7 +49,6 @@ class StandaloneHost(ReportChannel):
         super().__init__()
         self.address, self.link, self.seed = address, link, address.encode()
         self.hypervisor = FakeHypervisor()
-        self.hypervisor.has_events = True
         self.key, self.disk, self.is_up = KEY, b"{}", True
         self.sent: list[bytes] = []
         self.dropped: list[DropReason] = []
@@ -162,36 +161,6 @@ async def test_restarted_host_asks_before_it_vouches(hosts: list[StandaloneHost]
     await b.has(TEST)
     a.start()
     await a.assert_refuses()
-
-
-@pytest.mark.parametrize(("has_events", "scans"), [(True, 10), (False, 50)])
-async def test_idle_host_scans_less_often_if_it_gets_events(
-    hosts: list[StandaloneHost], has_events: bool, scans: int
-) -> None:
-    a, b = hosts
-    b.stop()
-    a.hypervisor.has_events = has_events
-    await asyncio.sleep(20)
-    a.hypervisor.scans = 0
-    a.sent.clear()
-    await asyncio.sleep(100)
-    kinds = [report.kind for report in map(decode_report, a.sent) if report]
-    assert a.hypervisor.scans == pytest.approx(scans, abs=1)
-    assert kinds.count(ReportKind.NOTIFICATION) == pytest.approx(10, abs=1)
-
-
-async def test_idle_host_reports_on_a_new_link_within_one_poll(
-    hosts: list[StandaloneHost], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    a, b = hosts
-    b.stop()
-    await asyncio.sleep(3)
-    a.sent.clear()
-    is_new = iter([True])
-    monkeypatch.setattr(a, "refresh", lambda: next(is_new, False))
-    await asyncio.sleep(POLL_SECONDS)
-    entries = [each for report in map(decode_report, a.sent) if report for each in report.entries]
-    assert Presence.RUNNING in {each.presence for each in entries}
 
 
 async def meet_with_another_key(a: StandaloneHost, b: StandaloneHost) -> None:

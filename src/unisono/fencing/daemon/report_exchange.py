@@ -148,13 +148,6 @@ class ReportExchange:
         """Return the queries that a scan which begins after this call can answer."""
         return [self._incoming.popleft() for _ in range(len(self._incoming))]
 
-    def is_report_due(self) -> bool:
-        """Return True if all VMs must be reported: once again, or on a link that is new."""
-        if self._channel.refresh():
-            self._published = {}
-            return True
-        return self._now() >= self._repeat_at
-
     def publish(self, queries: Iterable[tuple[bytes, Report]]) -> None:
         """Reply to the queries, and report what has changed."""
         was_complete, self._is_complete = self._is_complete, not self._runs.inventory.errors

@@ -6,7 +6,7 @@ last run ended here and every known host agrees, or if it has been told that it 
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -43,11 +43,10 @@ if TYPE_CHECKING:
     from unisono.fencing.daemon.report_exchange import ReportExchange
 
 POLL_SECONDS: Final = 2.0
-"""Interval between scans without an event. QEMU without libvirt starts without one."""
-QUIET_POLLS_MAX: Final = 5
-"""How many such intervals may pass without a scan if every start and stop has an event.
+"""Interval between scans without an event. QEMU without libvirt starts without one.
 
-Other changes have none, such as a removed image. A request or a query always scans first.
+A cancelled migration has none either. A VM that dies before a scan has seen it stay counts as
+migrated, and cannot be fenced, so a longer interval would cost availability.
 """
 PAUSE_SECONDS_MIN: Final = 0.02
 """Minimum pause between two background scans, which any machine on the link can trigger."""
@@ -125,32 +124,14 @@ class StandaloneBackend(LocalBackend):
             await self._read()
             if self._exchange is not None:
                 self._exchange.publish(queries)
-            for record in self._find_unsettled():
-                with suppress(HypervisorError):
-                    is_saved = record.machine.identity in self._runs.inventory.saved
-                    await self._settle(record, record.machine._replace(is_on=is_saved))
+            for identity, record in list(self._runs.records.items()):
+                if record.run is Run.STARTED and identity not in self._runs.processes:
+                    with suppress(HypervisorError):
+                        is_saved = identity in self._runs.inventory.saved
+                        await self._settle(record, record.machine._replace(is_on=is_saved))
             save()
             await asyncio.sleep(PAUSE_SECONDS_MIN)
-            for _ in range(QUIET_POLLS_MAX):
-                await wait_until_set(self._is_stale, POLL_SECONDS)
-                if self._needs_scan():
-                    break
-                save()  # after a write that failed
-
-    def _find_unsettled(self) -> Iterator[LastRun]:
-        """Yield the records of the runs whose process is gone, and whose end is not yet known."""
-        for identity, record in list(self._runs.records.items()):
-            if record.run is Run.STARTED and identity not in self._runs.processes:
-                yield record
-
-    def _needs_scan(self) -> bool:
-        """Return True if a VM may have changed, a change is under way, or a report is due."""
-        inventory = self._runs.inventory
-        if self._is_stale.is_set() or not all(each.has_events for each in self._hypervisors):
-            return True
-        if inventory.errors or inventory.migrating or any(self._find_unsettled()):
-            return True
-        return self._exchange is not None and self._exchange.is_report_due()
+            await wait_until_set(self._is_stale, POLL_SECONDS)
 
     async def watch_hosts(self) -> None:
         """Look for hosts that have fallen silent, until cancelled."""

@@ -50,10 +50,6 @@ class Hypervisor(Protocol):
     def error_message(self) -> str:
         """The reason why the hypervisor is unavailable, or "" if it is available."""
 
-    @property
-    def has_events(self) -> bool:
-        """Whether every start and stop of a VM now leads to a call of `watch`'s callback."""
-
     async def inventory(self, focus: Focus | None = None) -> Inventory:
         """Return all VMs, current at least in `focus`; raise HypervisorError on failure."""
 
@@ -87,7 +83,6 @@ class NullHypervisor:
 
     error_message = ""
     can_overlap = False
-    has_events = True
 
     def __init__(self, location: str) -> None:
         """Create one VM for each comma-separated name in `location`."""

@@ -86,8 +86,6 @@ class Connections:
         """When the latest connection attempt began, and the latest one that failed."""
         self.error_message = "not connected yet"
         """The reason why there is no connection, or "" while connected."""
-        self.is_subscribed = False
-        """Whether libvirt has accepted the latest subscription to its events."""
         self._reconnect = asyncio.Event()
         self._connect_task = asyncio.create_task(self._keep_connected())
 
@@ -200,12 +198,10 @@ class Connections:
             )
         if not connection.isAlive():  # the callback misses a failure from before its registration
             raise HypervisorError("libvirtd closed the connection")
-        self.is_subscribed = False
         with suppress(libvirt.libvirtError):
             kind = libvirt.VIR_DOMAIN_EVENT_ID_LIFECYCLE
             events = connection.domainEventRegisterAny(None, kind, self._on_event, None)
             self._connections[threading.get_ident()] = _Connection(connection, epoch, events)
-            self.is_subscribed = True
         return self._subscriber.prepare(connection)
 
     def _report_loss(self, epoch: int, reason: str) -> None:

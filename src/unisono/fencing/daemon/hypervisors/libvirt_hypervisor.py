@@ -72,11 +72,6 @@ class LibvirtHypervisor:
         """The reason why there is no connection, or "" while connected."""
         return self._connections.error_message
 
-    @property
-    def has_events(self) -> bool:
-        """Whether libvirt's lifecycle events arrive. Some of its drivers have none."""
-        return self._connections.is_subscribed and not self.error_message
-
     async def inventory(self, focus: Focus | None = None) -> Inventory:
         """Return all domains, whether active or only defined."""
         if focus and not focus.includes_changes and self._cache.is_complete:

@@ -93,7 +93,6 @@ class QmpHypervisor:
     """Controls the VMs behind one QMP socket or one directory of sockets."""
 
     can_overlap = False
-    has_events = False  # nothing announces a new socket
 
     def __init__(
         self,
