@@ -14,6 +14,8 @@ T = TypeVar("T")
 
 ROUNDS: Final = 7
 """The fewest rounds for a published ratio. Of two equal systems, one wins all of them 1 in 64."""
+CLEAR_FACTOR: Final = 2
+"""How far apart two systems must be if fewer rounds are to tell which is ahead."""
 
 
 def alternate(
@@ -35,22 +37,25 @@ class Ratio(NamedTuple):
     median: float
     low: float
     high: float
+    rounds: int
 
     @classmethod
     def of(cls, numerators: Sequence[float], denominators: Sequence[float]) -> Self:
         """Divide the figures of one system by those of another in the same rounds."""
         ratios = [a / b for a, b in zip(numerators, denominators, strict=True)]
-        return cls(statistics.median(ratios), min(ratios), max(ratios))
+        return cls(statistics.median(ratios), min(ratios), max(ratios), len(ratios))
 
     @property
-    def includes_one(self) -> bool:
-        return self.low <= 1 <= self.high
+    def is_inconclusive(self) -> bool:
+        is_close = 1 / CLEAR_FACTOR < self.median < CLEAR_FACTOR
+        return self.low <= 1 <= self.high or (is_close and self.rounds < ROUNDS)
 
     def describe(self, word: str = "") -> str:
-        """Format the ratio with a word such as "faster", and say so if the range includes 1."""
-        median = f"{_round(self.median)}\N{MULTIPLICATION SIGN} {word}".rstrip()
-        text = f"{median} ({_round(self.low)}\N{EN DASH}{_round(self.high)})"
-        return f"inconclusive: {text}" if self.includes_one else text
+        """Format the ratio with a word such as "faster", and say if it is inconclusive."""
+        text = f"{_round(self.median)}\N{MULTIPLICATION SIGN} {word}".rstrip()
+        if self.rounds > 1:
+            text += f" ({_round(self.low)}\N{EN DASH}{_round(self.high)})"
+        return f"inconclusive: {text}" if self.is_inconclusive else text
 
 
 def _round(ratio: float) -> str:
@@ -65,4 +70,4 @@ def compare(
     if speed.median >= 1:
         return speed.describe(words[0])
     text = Ratio.of(theirs, ours).describe(words[1])
-    return text if speed.includes_one else f"**{text}**"
+    return text if speed.is_inconclusive else f"**{text}**"

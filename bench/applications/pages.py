@@ -2,6 +2,7 @@
 
 import json
 import re
+from collections import defaultdict
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
@@ -40,8 +41,9 @@ def read_published(
 def describe_run(record: dict[str, Any]) -> str:
     """Return the conditions of a measurement, which all tables of `bench.applications` share."""
     sessions = f", with {record['sessions']:,} sessions" if "sessions" in record else ""
+    rounds = f"{record['rounds']} rounds" if record["rounds"] > 1 else "one round"
     return (
-        f"Measured in {record['rounds']} rounds at commit {record['commit']}{sessions}, on "
+        f"Measured in {rounds} at commit {record['commit']}{sessions}, on "
         f"{describe_machine(record)}.\n"
     )
 
@@ -93,7 +95,13 @@ def render_waiting(file: Path = RESULTS) -> dict[str, str]:
     for block, names in waiting.BLOCKS.items():
         shown = {name: records[name]["waiting"][name] for name in names if name in records}
         if shown:
-            conditions = sorted({describe_run(records[name]) for name in shown})
+            titles = defaultdict(list)
+            for name in shown:
+                titles[describe_run(records[name])].append(waiting.TITLES[name])
+            conditions = [
+                f"{'; '.join(each)}: m{run[1:]}" if len(titles) > 1 else run
+                for run, each in titles.items()
+            ]
             blocks[block] = "\n".join([waiting.comparison(shown), *conditions])
     return blocks
 

@@ -100,7 +100,7 @@ def worst_rows(rows: Mapping[str, Saved]) -> str:
         ]
         for x in rank(rows)[:WORST_ROWS]
     )
-    header = ["Feature", "Size", "Its worst step", "Peer", "Unisono's CPU time", "Rounds"]
+    header = ["Feature", "Size", "Its worst step", "Peer", "Unisono's cost", "Rounds"]
     return format_table(header, lines)
 
 

@@ -64,5 +64,5 @@ TITLES: Final = {
     "view-change": Title("Moving the primary", "{} keys with a TTL"),
     "vm-start": Title("Starting a VM through the hook", "{} defined VMs"),
     "watchers": Title("Watching a prefix", "{} watchers"),
-    "worker": Title("`unisono worker`", "{} processes"),
+    "worker": Title("`unisono worker`", "{} at once"),
 }
