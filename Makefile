@@ -1,7 +1,7 @@
 # Development tasks. Each target installs its own prerequisites. The times are for two idle cores.
 #
 #   make demo           kill a node of the cluster engine, then the primary of the store, and check the results
-#   make check          check formatting, lint, types, layering, spelling and conventions (under a minute)
+#   make check          check formatting, lint, types, layering, spelling and conventions (about a minute)
 #   make test           run the quick tests, which need neither root nor external programs (six minutes)
 #   make test-all       run the rest of CI's tests: root, interoperability, browser and long (26 minutes)
 #   make release-check  run the slow tests in tests/release, and the quick tests with other versions (root, 100 minutes)
