@@ -14,7 +14,7 @@ from bench.applications import pages, report
 from bench.applications.__main__ import TABLES
 from bench.applications.sessions import Sessions, Worker
 from bench.applications.workloads import hand_over
-from bench.pairs import Ratio, alternate
+from bench.pairs import Ratio, alternate, compare
 
 
 class Locks:
@@ -41,7 +41,7 @@ def test_rounds_alternate_after_a_warm_up() -> None:
 
 def test_ratio_is_taken_within_each_round() -> None:
     """The ratio of the medians would be 1."""
-    assert Ratio.of([2, 4, 16], [1, 4, 8]) == (2, 1, 2)
+    assert Ratio.of([2, 4, 16], [1, 4, 8]) == (2, 1, 2, 3)
 
 
 @pytest.mark.parametrize(
@@ -54,13 +54,26 @@ def test_ratio_is_taken_within_each_round() -> None:
     ],
 )
 def test_a_difference_must_show_in_every_round(ours: list[float], expected: str) -> None:
-    result = report.collect("/s", {report.CURRENT: ours, "other": [100] * 3})
+    result = report.collect("/s", {report.CURRENT: ours * 3, "other": [100] * 9})
     text = report.describe_speed(result, "other")
     assert text.replace("\N{MULTIPLICATION SIGN}", "x").replace("\N{EN DASH}", "-") == expected
 
 
+@pytest.mark.parametrize(
+    ("ours", "expected"),
+    [
+        ([110, 150, 200], "inconclusive: 1.50x faster (1.10-2.00)"),
+        ([80], "inconclusive: 1.25x slower"),
+        ([25], "**4.00x slower**"),
+    ],
+)
+def test_few_rounds_show_only_a_large_difference(ours: list[float], expected: str) -> None:
+    text = compare(ours, [100] * len(ours))
+    assert text.replace("\N{MULTIPLICATION SIGN}", "x").replace("\N{EN DASH}", "-") == expected
+
+
 def test_summary_has_the_notation_of_the_tables() -> None:
-    rounds = {report.CURRENT: [110, 150, 200], report.COROSYNC: [100] * 3}
+    rounds = {report.CURRENT: [110, 150, 200] * 3, report.COROSYNC: [100] * 9}
     results = {
         report.STREAM: report.collect("/s", rounds),
         report.WAITING: report.collect("µs", rounds),
