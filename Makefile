@@ -3,7 +3,7 @@
 #   make demo           kill a node of the cluster engine, then the primary of the store, and check the results
 #   make check          check formatting, lint, types, layering, spelling and conventions (about a minute)
 #   make test           run the quick tests, which need neither root nor external programs (six minutes)
-#   make test-all       run the rest of CI's tests: root, interoperability, browser and long (22 minutes)
+#   make test-all       run the rest of CI's tests: root, interoperability, browser and long (23 minutes)
 #   make release-check  run the slow tests in tests/release, and the quick tests with other versions (root, 100 minutes)
 #   make extended-check run the remaining slow tests, such as outside suites and booted guests (root, a day)
 #   make fuzz           run every generator with fresh seeds until Ctrl-C, or for MINUTES; ONLY=store selects some
@@ -63,7 +63,7 @@ test:
 
 # Most of these tests wait for daemons. tests/support/scheduling.py explains the number of workers.
 test-all: setup
-	@echo 'about 22 minutes on two idle cores; failures are reported immediately'
+	@echo 'about 23 minutes on two idle cores; failures are reported immediately'
 	@$(PYTEST) -n $$((3 * $(WORKERS))) -m "(root or interop or long) and not slow" $(PYTEST_ARGS)
 
 release-check: setup
