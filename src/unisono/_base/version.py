@@ -2,5 +2,5 @@
 
 from typing import Final
 
-VERSION: Final = "0.7.0"
+VERSION: Final = "0.8.0"
 __version__: str = VERSION
