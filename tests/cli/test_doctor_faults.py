@@ -39,7 +39,7 @@ FAULTS = {
 """Each fault and its cause. The network faults can also precede the start of node 3."""
 NETWORK_FAULTS = list(FAULTS)[list(FAULTS).index("cut 3 out") :]
 LOOKS_SILENT = ("pause 3 19000", "cut 3 out")
-SAMPLE = {("stop 3", "knet", False)}
+SAMPLE = {("stop 3", "knet", False), ("cut 3 peers=4", "ust", True)}
 CELLS = [
     pytest.param(*cell, marks=pytest.mark.long if cell in SAMPLE else pytest.mark.slow)
     for fault in FAULTS

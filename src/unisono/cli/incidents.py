@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from unisono._os.command import printable
 from unisono.cli.causes import group_by_cause
-from unisono.cli.departures import RingHistory, find_ring_start
+from unisono.cli.departures import LAG_SECONDS, RingHistory, find_ring_start
 from unisono.cli.events import Event, format_event, format_time, merge_reports, without_short_pauses
 from unisono.cli.health import Names, describe_isolation, is_stale
 from unisono.cli.store_events import read_store_events
@@ -132,16 +132,43 @@ def read_events(status: Status, remembered: Iterable[IncidentStatus] = ()) -> li
     reachable.update(status.get("members", ()), [local])
     current = *diagnosis["incidents"], *diagnosis["observations"]
     confirmed = [x for x in current if x["end"] is None and x["reporter"] in reachable]
-    reports = [
-        report
-        for report in (*current, *remembered)
-        if report["kind"] != Kind.NO_CONTACT or report["end"] is None  # normal at start-up
-    ]
+    reports = [*_judge_first_contacts([*current, *remembered])]
     if describe_isolation(status):  # its verdicts would blame the peers for what may be its fault
         reports = [each for each in reports if not _is_excluding_peer(each, local)]
     events, rest = RingHistory(status, reports, {*map(id, confirmed)}).read()
     events += merge_reports(rest, confirmed, status)
     return sorted(events, key=lambda event: event.time)[::-1]
+
+
+def _judge_first_contacts(reports: Sequence[IncidentStatus]) -> Iterator[IncidentStatus]:
+    """Yield the reports, in which a link that has come up late appears as an outage or not at all.
+
+    Waiting for a peer to start is normal. Only the time in which both ends ran is a fault.
+    """
+    started_at: dict[int | None, float] = {}
+    for each in reports:
+        if each["kind"] == Kind.STARTED:
+            started_at[each["node"]] = max(each["last"], started_at.get(each["node"], -inf))
+    slow_disks = [each for each in reports if each["kind"] == Kind.SLOW_DISK]  # they delay a start
+    for report in reports:
+        end = report["end"]
+        if report["kind"] != Kind.NO_CONTACT or end is None:
+            yield report
+            continue
+        peer = report["node"]
+        delays = (x["end"] or inf for x in slow_disks if x["node"] == peer and x["start"] < end)
+        start = max([report["last"], started_at.get(peer, inf), *delays])
+        if end - start > LAG_SECONDS:
+            yield {
+                **report,
+                "kind": Kind.LINK_DOWN,
+                "severity": "warning",
+                "start": start,
+                "last": start,
+                "count": 1,
+                "earlier": [],
+                "detail": f"link {report['link']} did not come up",
+            }
 
 
 def _is_excluding_peer(report: IncidentStatus, local: int) -> bool:
