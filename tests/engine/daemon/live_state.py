@@ -28,7 +28,7 @@ TIME: Final = "a point in time"
 HISTORY: Final = {
     "messages", "answered_at", "_timely_at", "_silent_since",  # what has been received
     "_logged_sources",  # the multicasts of other tests can arrive at any time
-    "idle_rotations", "seq_unchanged",
+    "idle_rotations", "seq_unchanged", "_last_origin",
     "stream", "lines", "_writing_since", "_last_ms", "Target._failed",  # earlier log lines
     "Target._reported", "_last_error", "_quiet_until",
     "counters", "_counters", "counts", "_counts", "_observer", "_rate_limit", "_absent_seconds",
