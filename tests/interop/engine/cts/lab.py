@@ -101,7 +101,7 @@ class CtsLab:
             "knet",
             4,
             totem={"crypto_cipher": "aes256", "crypto_hash": "sha256"},
-            system={"move_to_root_cgroup": "no"},
+            system={"move_to_root_cgroup": "no", "sched_rr": None},
             logging={"to_stderr": "no", "to_syslog": "yes", "timestamp": "on"},
         )
         for machine, kind in zip(self.machines, kinds, strict=True):
