@@ -9,7 +9,7 @@ import pytest
 from tests.fencing.core.machines import VirtualMachine
 from tests.fencing.core.test_evidence import ALL, Script, play
 from tests.simulation.model_cluster import ModelCluster
-from unisono.fencing.core import inquiry, machine_records
+from unisono.fencing.core import machine_records, prediction
 from unisono.fencing.core.backend import Outcome
 from unisono.fencing.core.decision import PowerState, decide
 from unisono.fencing.core.names import list_all, resolve
@@ -140,7 +140,7 @@ def test_work_does_not_follow_16000_deleted_vms() -> None:
     async def count_decisions(s: Script) -> int:
         backend = s.hosts[1].backend
         assert backend is not None
-        with patch.object(inquiry, "decide", wraps=decide) as counter:
+        with patch.object(prediction, "decide", wraps=decide) as counter:
             assert len((await backend.inventory()).machines) == 2
             assert not backend.find_unfenceable() and not backend.find_conflicts()
         return counter.call_count

@@ -143,7 +143,8 @@ def fill_volumes(hosts: dict[str, RootShell], section: str) -> None:
     hosts["two"].run("systemctl restart unisono-member")
     hosts["two"].run("unisono data get shop/config colour", "green")
     (error,) = re.findall(r"```text\n(.*)\n", section)
-    hosts["one"].run("unisono data set shop/reports $RANDOM more || true", f"...{error}...")
+    write = "unisono data set shop/reports --json-key $RANDOM more || true"
+    hosts["one"].run(write, f"...{error}...")
 
 
 def test_tutorial_works_while_an_application_runs(tmp_path: Path) -> None:
