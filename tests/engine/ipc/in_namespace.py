@@ -121,7 +121,8 @@ def corosync(kind: str) -> dict[str, Any]:
         config.write_text(CONFIG.format(kind=kind))
         with Path(directory, "output").open("w") as log:
             command = ["corosync", "-f", "-c", str(config)]
-            daemon = subprocess.Popen(command, stderr=log, stdout=log)
+            # Corosync applies `priority` to its process group, which would include the test runner.
+            daemon = subprocess.Popen(command, stderr=log, stdout=log, process_group=0)
             try:
                 return use(daemon)
             finally:
