@@ -9,6 +9,7 @@ from tests.mutants.test_overtime_mutants import CASES as OVERTIME_CASES
 from tests.simulation.splits.regressions import REGRESSIONS
 from tests.simulation.splits.run import Run
 from unisono.engine.net.health.exclusions import Exclusions
+from unisono.engine.totem.gather import Gather
 from unisono.engine.totem.leases import Leases
 from unisono.testing.simulator.checkers import Violation
 
@@ -30,12 +31,21 @@ ENDLESS_OVERTIME = Mutant(
     "elif self._was_quorate and (self._is_needed or self._grace_ns <= 0):",
     "elif False:",
 )
+SINGLE_RELAY = Mutant(
+    "leave-is-relayed-once",
+    "A member that was paused during a leave waits a whole term for the node that has left.",
+    Gather,
+    "repeat_leaves",
+    "self.relay_leave(leave, now)",
+    "pass",
+)
 CASES = {
     "lossy-card-dies": (OPEN_GATE, "two quorate sides"),
     "end-of-dead-pair-stops": (NO_STANDBY, "entitled quorum"),
     "third-node-is-removed": (FROZEN_TIE_BREAKER, "entitled quorum"),
     "deaf-node-delays-the-ring": (NO_OVERTIME, "entitled quorum"),
     "mute-node-forms-no-ring": (ENDLESS_OVERTIME, "two quorate sides"),
+    "paused-node-misses-a-leave": (SINGLE_RELAY, "steady majority"),
 }
 STALLS_ON_UDPU = "delayed-node-stalls-the-majority"
 

@@ -134,6 +134,17 @@ def test_exit_is_relayed_to_a_member_that_missed_it(deaf: int) -> None:
     assert_survivors(cluster, 1, 2)
 
 
+@pytest.mark.parametrize("deaf", [1, 2])
+@pytest.mark.parametrize("fault, seconds", [("cut {} in", 0.55), ("pause {} 60000", 2.5)])
+def test_exit_reaches_a_member_that_missed_the_relay_too(
+    deaf: int, fault: str, seconds: float
+) -> None:
+    cluster = watched(3, Deployment("ust"))
+    fault = fault.format(deaf)
+    play(cluster, fault, "stop 3", seconds, f"-{fault}", 0.5)
+    assert_survivors(cluster, 1, 2)
+
+
 @pytest.mark.parametrize("deployment", [FAST, TOLERANT])
 def test_frozen_node_gives_up_quorum_before_it_serves_a_request(deployment: Deployment) -> None:
     cluster = watched(3, deployment)

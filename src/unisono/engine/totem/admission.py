@@ -12,7 +12,7 @@ from collections.abc import Collection
 from unisono._base.ids import Nanos, NodeId, RingSeq
 from unisono._base.limits import NODES_MAX
 from unisono._base.log_events import Log, LogEvent
-from unisono.engine.ring_interface import Exclude, NodeDown, SendAll, SendTo
+from unisono.engine.ring_interface import Exclude, NodeDown, SendTo
 from unisono.engine.totem.context import NEVER, Context, Input, State, Timer
 from unisono.engine.totem.excluded_nodes import ExcludedNodes
 from unisono.engine.totem.gather import Gather
@@ -108,6 +108,8 @@ class Admission:
             self._refuse(join, unknown, now)
         else:
             self._on_proposal(join, now)
+        if not join.leave:  # or relays would answer one another
+            self._gather.repeat_leaves(now)
 
     def _check_sender(self, join: Join) -> bool:
         """Return True if the sender is another node of our nodelist, or else log why not."""
@@ -176,10 +178,9 @@ class Admission:
         if ends_membership or is_heeded:
             self._log(LogEvent.NODE_LEAVING, node)
         has_ended_promise = self._leases.gate.release(node, leave.ring_seq)
+        # Corosync might take a copy for a new event, or for a misconfigured address.
         if has_ended_promise and is_member and self._ordering.all_unisono:
-            # A member that has missed it would wait a whole term. Corosync might take the copy
-            # for a new event, or for a misconfigured address.
-            self._context.effects.append(SendAll([encode_join(leave)]))
+            self._gather.relay_leave(leave, now)
         self._gather.review_gate(now)
         if is_heeded:  # or a later ring would wait for the node's vote
             self._context.effects.append(NodeDown(node))

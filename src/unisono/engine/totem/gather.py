@@ -12,7 +12,7 @@ from unisono._base.ids import Nanos, NodeId
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.limits import extra_nodes, stretch
 from unisono.engine.ring_interface import SendAll
-from unisono.engine.totem.context import NEVER, Context, Timer
+from unisono.engine.totem.context import NEVER, Context, State, Timer
 from unisono.engine.totem.excluded_nodes import ExcludedNodes
 from unisono.engine.totem.joins import JoinBackoff
 from unisono.engine.totem.leases import Leases
@@ -31,7 +31,7 @@ class Gather:
 
     __slots__ = (
         "_backoff", "_context", "_deadlines", "_excluded", "_failed_to_recv", "_jitter", "_leases",
-        "_membership", "_next_join_at", "_proposal",
+        "_leaves", "_membership", "_next_join_at", "_next_relay_at", "_proposal",
     )  # fmt: skip
 
     def __init__(
@@ -56,6 +56,10 @@ class Gather:
         """Whether this node has declared itself failed, and so is to form a ring of its own."""
         self._next_join_at = 0
         """The earliest time to send a changed proposal."""
+        self._leaves: dict[NodeId, Join] = {}
+        """The leaves that we have relayed since the last ring was agreed, by their senders."""
+        self._next_relay_at = 0
+        """The earliest time to relay them again."""
 
     @property
     def round(self) -> Gathering:
@@ -81,6 +85,7 @@ class Gather:
         They would trust a stale failed set and respond in kind, indefinitely.
         """
         self._proposal.reset(members)
+        self._leaves.clear()
         self._excluded.on_recovery()
 
     def awaited(self) -> list[NodeId]:
@@ -281,6 +286,32 @@ class Gather:
         """Move the timer of a closed gate, since a promise may have ended or been extended."""
         if self._deadlines[Timer.GATE] != NEVER:
             self._deadlines[Timer.GATE] = self._leases.opens_at(self._proposal.candidates(), now)
+
+    def relay_leave(self, leave: Join, now: Nanos) -> None:
+        """Pass on a member's leave, since a node that has missed it would wait a whole term."""
+        self._leaves[leave.system_from] = leave
+        self._next_relay_at = now + self._context.settings.join_ns
+        self._context.effects.append(SendAll([encode_join(leave)]))
+
+    def repeat_leaves(self, now: Nanos) -> None:
+        """Relay the leaves again, if a join has come although the ring should have formed.
+
+        Its sender may have been paused or cut off, and have missed the first relay as well.
+        """
+        if not self._leaves or now < self._next_relay_at or not self._is_ready_for_ring(now):
+            return
+        candidates = self._proposal.candidates()
+        for node, leave in [*self._leaves.items()]:
+            if node in self._membership.members and node not in candidates:
+                self.relay_leave(leave, now)
+
+    def _is_ready_for_ring(self, now: Nanos) -> bool:
+        """Return True if all candidates agree and our gate is open, but there is no ring yet."""
+        state = self._membership.state
+        if state is not State.GATHER:
+            return state is State.COMMIT
+        opens_at = self._leases.opens_at(self._proposal.candidates(), now)
+        return self.has_consensus() and opens_at <= now
 
     def on_lease(self, node: NodeId, message: Lease, now: Nanos) -> None:
         """Handle a lease message, in any state. The answer depends on the ring that we propose."""
