@@ -134,7 +134,7 @@ AIS_GROUP: Final = (
         "Messages from members outside the view reach the replica.",
         SealedMembers,
         "receive",
-        "if sender in self._group.reported_members",
-        "if True",
+        "if sender in reported and ",
+        "if ",
     ),
 )

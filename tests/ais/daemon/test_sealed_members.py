@@ -24,9 +24,14 @@ class Daemon:
 
     def __init__(self, me: Member, random: Random) -> None:
         self.me = me
-        self.members = SealedMembers([b"key"], b"test", me, random.randbytes)
+        self.members = SealedMembers([b"key"], b"test", me, random.randbytes, on_claim=self.believe)
+        self.believed = 0
+        """The number of claims and messages that the daemon has accepted."""
         self.view = ProvenView(frozenset(), False)
         self.received: list[tuple[Member, bytes]] = []
+
+    def believe(self, _sender: Member, _data: bytes) -> None:
+        self.believed += 1
 
     def receive(self, payload: bytes, sender: Member) -> None:
         try:
@@ -34,6 +39,7 @@ class Daemon:
         except WireError:
             return
         if isinstance(result, bytes):
+            self.believe(sender, result)
             self.received.append((sender, result))
         elif result is not None:
             self.change(result)
@@ -100,7 +106,12 @@ class Group(OrderedGroup[Daemon]):
         if not self.reorder(self.random, delayed=[self.slow]):
             return False
         self.recorded.append(self.pending[0][1])
-        return self.deliver_next(Daemon.receive)
+        return self.deliver_next(self._receive)
+
+    def _receive(self, daemon: Daemon, payload: bytes, sender: Member) -> None:
+        before = daemon.believed
+        daemon.receive(payload, sender)
+        assert sender != self.attacker or daemon.believed == before
 
     def write(self, member: Member) -> None:
         for _ in range(self.random.randrange(10)):
@@ -176,6 +187,31 @@ def test_replaying_attacker_never_enters_a_view(
         minority.transfer(item, group)
     group.settle()
     assert all(daemon.view.members == group.daemons.keys() for daemon in group.daemons.values())
+
+
+def test_daemon_whose_nonce_is_late_believes_no_replayed_phase() -> None:
+    """The same members give the same phase ID, so only the daemon's nonce shows a replay."""
+    group, late, departed = Group(Random(1)), (1, 1), (2, 2)
+    group.loss = 0
+    group.move(joins=late)
+    group.settle()
+    group.slow = late
+    group.recorded.clear()
+    group.move(joins=departed)
+    for _ in range(2):
+        while group.deliver():
+            pass
+        group.daemons[departed].members.on_timeout()
+    assert group.daemons[departed].view.members == {departed}
+    group.send(departed, group.daemons[departed].members.seal(b"old"))
+    assert group.deliver()
+    group.move(leaves=departed)
+    group.impersonate(departed)
+    group.send(departed, *group.recorded)
+    while group.deliver():
+        group.check()
+    group.settle()
+    assert group.daemons[late].view.members == {late}
 
 
 @pytest.mark.mutant

@@ -253,8 +253,6 @@ class SealedGroup:
         return None
 
     def _as_view(self, view: ProvenView, reasons: Mapping[GroupMember, Reason]) -> View:
-        if self.me not in view.members:
-            view = ProvenView(frozenset(), False)
         members = tuple(GroupMember(NodeId(node), Pid(pid)) for node, pid in sorted(view.members))
         previous, self._visible = self._visible, members
         self._key_switch.on_view(view.members)

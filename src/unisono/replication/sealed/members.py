@@ -7,6 +7,9 @@ only from members of that view.
 The caller passes in the group's events in delivery order, sends whatever `take` returns, and calls
 `on_timeout` periodically until authentication is complete. Proofs cover this member's own nonce,
 which is renewed whenever a process joins.
+
+A member whose nonce is late follows the phase of the others, in order to agree with them afterwards.
+That phase could be a replay, so the member accepts no claim, view or message from it.
 """
 
 from __future__ import annotations
@@ -159,7 +162,7 @@ class SealedMembers:
         """Handle a membership change, and return the replica's new view if it has changed."""
         self._seal.retain(members)
         self.hellos = {key: hello for key, hello in self.hellos.items() if key in members}
-        return self._group.view(members, quorate=quorate)
+        return self._as_seen(self._group.view(members, quorate=quorate))
 
     def receive(self, payload: bytes, sender: Process) -> bytes | ProvenView | None:
         """Process a message and return a payload for the replica, a new view, or None.
@@ -177,15 +180,24 @@ class SealedMembers:
                 self._is_nonce_delivered |= nonce == self._nonce
             return None
         if kind in _PROOFS:
-            return self._on_proof(self._seal.admit(payload, sender, self._group.challenge), sender)
+            proof = self._seal.admit(payload, sender, self._group.challenge)
+            return self._as_seen(self._on_proof(proof, sender))
         data = self._seal.open(payload, sender)
-        return data if sender in self._group.reported_members else None
+        reported = self._group.reported_members
+        return data if sender in reported and self._me in reported else None
 
     def _on_proof(self, proof: bytes, sender: Process) -> ProvenView | None:
         if proof[:1] == CLOSED:
             return self._group.on_close()
-        self._on_claim(sender, proof[1:])
+        if self._is_nonce_delivered:  # otherwise that nonce will make the sender repeat its claim
+            self._on_claim(sender, proof[1:])
         return self._group.on_proof(sender)
+
+    def _as_seen(self, view: ProvenView | None) -> ProvenView | None:
+        """Return an empty view without quorum in place of one that lacks this member."""
+        if view is None or self._me in view.members:
+            return view
+        return ProvenView(frozenset(), False)
 
     # -- Output ------------------------------------------------------------------------------------
 
