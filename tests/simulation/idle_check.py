@@ -13,8 +13,10 @@ from tests.simulation.clients import ipc_of
 from unisono._base.ids import MS
 from unisono._base.log_events import LogEvent
 from unisono.engine.core import STALLED_CLIENT_POLL_NS
+from unisono.engine.services.manager import ServiceManager
 from unisono.engine.services.readers import INCIDENT_END_NS
 from unisono.testing.simulator import trace
+from unisono.testing.simulator.checkers.resources import ROUTES
 from unisono.testing.simulator.linked_cluster import LinkedNode
 from unisono.testing.simulator.node import SimulatedNode
 from unisono.testing.simulator.secure_cluster import RecordingCipher
@@ -94,8 +96,15 @@ def _emit_memory(cluster: CampaignCluster, host: SimulatedNode, groups: int, cli
     parts = {"ring": host.totem, "services": host.services, "clients' requests": host.waiting}
     if isinstance(host, LinkedNode):
         parts["transport"] = host.transport
-    for part, root in parts.items():
-        objects, payload = measure_memory(root)
+    sizes = {part: measure_memory(root) for part, root in parts.items()}
+    if isinstance(host.services, ServiceManager):
+        # This cache has a limit of its own. A shared budget would hide leaks while it is empty.
+        routes = host.services._cpg.groups.routes
+        all_objects, all_payload = sizes["services"]
+        objects, payload = measure_memory(host.services, without=routes)
+        sizes["services"] = objects, payload
+        sizes[ROUTES] = all_objects - objects, all_payload - payload
+    for part, (objects, payload) in sizes.items():
         cluster.trace.emit(
             trace.MemoryMeasured(
                 time=cluster.now,
@@ -110,10 +119,10 @@ def _emit_memory(cluster: CampaignCluster, host: SimulatedNode, groups: int, cli
         )
 
 
-def measure_memory(root: object) -> tuple[int, int]:
+def measure_memory(root: object, without: object = object) -> tuple[int, int]:
     """Return the number of objects reachable from `root` and the total size of its byte strings.
 
-    Classes, functions and modules are not traversed.
+    Classes, functions, modules and the object `without` are not traversed.
     """
     seen: set[int] = set()
     payload = 0
@@ -121,7 +130,8 @@ def measure_memory(root: object) -> tuple[int, int]:
     while level:
         unseen = []
         for item in level:
-            if id(item) not in seen and not isinstance(item, _EXTERNAL_TYPES):
+            is_left_out = item is without or isinstance(item, _EXTERNAL_TYPES)
+            if id(item) not in seen and not is_left_out:
                 seen.add(id(item))
                 unseen.append(item)
                 if isinstance(item, bytes | bytearray):

@@ -369,6 +369,7 @@ INVALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
     ("too many retransmit requests", BoundedMemory(), [token(1, 0, rtr=31)]),
     ("too many stored messages", BoundedMemory(), [token(1, 0, seq=16_385)]),
     ("leaked objects", BoundedMemory(), [measured("ring", 1_000)]),
+    ("leaked routes", BoundedMemory(), [measured("cache of routes", 1_500, 100_000)]),
     ("leaked bytes", BoundedMemory(), [measured("services", 300, 100_000)]),
     (
         "token not held",

@@ -36,11 +36,17 @@ class BoundedQueues(Checker):
             raise self.fail(record.time, str(record))
 
 
+ROUTES: Final = "cache of routes"
+ROUTES_MAX: Final = 256
+"""The size of `Groups.routes`. An entry consists of up to seven objects."""
+PAYLOAD_PER_ROUTE: Final = 2 * 184
+"""Covers the headers of the multicast and of its DELIVER event."""
 OBJECTS_BASE: Final = {
     "ring": 250,
     "services": 1_000,
     "clients' requests": 10,
     "transport": 100,
+    ROUTES: 7 * ROUTES_MAX,
 }
 """The object budget of each idle component, independent of cluster size; about twice actual use."""
 OBJECTS_PER_NODE: Final = 20
@@ -101,6 +107,8 @@ class BoundedMemory(Checker):
         if fact.part == TRANSPORT:
             objects += TRANSPORT_OBJECTS_PER_NODE * fact.nodes
             payload += TRANSPORT_PAYLOAD * fact.nodes
+        elif fact.part == ROUTES:
+            payload = PAYLOAD_PER_ROUTE * ROUTES_MAX
         elif fact.part != "ring":
             objects += OBJECTS_PER_GROUP * fact.groups + OBJECTS_PER_CLIENT * fact.clients
             payload += PAYLOAD_PER_GROUP * fact.groups + PAYLOAD_PER_CLIENT * fact.clients
