@@ -50,6 +50,14 @@ SCENARIOS = {
 }
 REQUESTS_PER_CYCLE_MAX = 12
 """More than a primary sends to the store between two renewals of its key."""
+STRICT_STANDBYS = {
+    "postgres-0": "__patroni_strict_sync_replica_placeholder__",
+    "postgres-1": '"postgres-0"',
+}
+"""What each primary in `quorum_commit` waits for in strict mode, where the feature expects `*`.
+
+Patroni 5 names the last synchronous node, or else a placeholder; see its "Replication modes".
+"""
 REGISTER = ("-m", "unisono.contrib.patroni")
 
 
@@ -87,6 +95,10 @@ def source(directory: Path) -> Path:
     (installed,) = directory.glob("venv/lib/*/site-packages/patroni")
     shutil.rmtree(tree / "patroni")
     shutil.copytree(installed, tree / "patroni")
+    feature = tree / "features" / "quorum_commit.feature"
+    for primary, standby in STRICT_STANDBYS.items():
+        step = f"on {primary} is set to 'ANY 1 "
+        feature.write_text(feature.read_text().replace(f"{step}(*)", f"{step}({standby})"))
     return tree
 
 
