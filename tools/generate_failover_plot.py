@@ -12,6 +12,8 @@ from math import ceil, floor, log10
 from typing import Any, Final, NamedTuple
 
 from tools.pages import ROOT, fill_parts, finish
+from unisono._base.ids import SECOND
+from unisono.engine.config.timers import recommended_timeout_ns
 
 RESULTS: Final = ROOT / "bench" / "engine" / "failover_scaling.json"
 FIGURE: Final = ROOT / "docs" / "_static" / "failover.svg"
@@ -112,15 +114,16 @@ def table(rows: list[Row]) -> str:
     """Return the figures as a Markdown table, with both modes side by side in each cell."""
     lines = [
         (
-            "| Nodes | Failover time (s) | Packets during failover "
+            "| Nodes | Fast timeout (s) | Failover time (s) | Packets during failover "
             "| Heartbeats/s idle | Heartbeats/s busy |"
         ),
-        "|--:|--:|--:|--:|--:|",
+        "|--:|--:|--:|--:|--:|--:|",
     ]
     by_key = {(row["nodes"], row["mode"]): row for row in rows}
     for nodes in sorted({row["nodes"] for row in rows}):
         pair = [by_key[nodes, mode] for mode in MODES if (nodes, mode) in by_key]
-        cells = [" / ".join(f"{row['failover_ms'] / 1000:.2f}" for row in pair)]
+        cells = [f"{recommended_timeout_ns(nodes) / SECOND:.2f}"]
+        cells.append(" / ".join(f"{row['failover_ms'] / 1000:.2f}" for row in pair))
         for field in ("failover_packets", "idle_heartbeats", "busy_heartbeats"):
             cells.append(" / ".join(f"{row[field]:,}" for row in pair))
         lines.append(f"| {nodes} | {' | '.join(cells)} |")

@@ -10,6 +10,7 @@ which tools/generate_failover_plot.py draws the figure in the manual.
 
 import argparse
 import json
+from math import ceil
 from pathlib import Path
 from random import Random
 from statistics import median
@@ -32,6 +33,10 @@ REPEATED_NODES_MAX: Final = 8
 WRITER: Final = NodeId(1)
 WRITE_INTERVAL_NS: Final = 20 * MS
 WARM_UP_SECONDS: Final = 2
+WARM_UP_PERIODS: Final = 2.5
+"""Heartbeats come in bursts, one idle interval apart. A measurement begins between two of them."""
+WINDOW_SECONDS_MIN: Final = 2
+WINDOW_PERIODS_MIN: Final = 2
 
 
 class Row(TypedDict):
@@ -63,7 +68,8 @@ class _Packets:
                 self.heartbeats += 1 / self._senders
 
 
-def _heartbeat_rate(cluster: GrayCluster, packets: _Packets, seconds: float) -> float:
+def _heartbeat_rate(cluster: GrayCluster, packets: _Packets, period: float) -> float:
+    seconds = period * max(WINDOW_PERIODS_MIN, ceil(WINDOW_SECONDS_MIN / period))
     before = packets.heartbeats
     cluster.wait(seconds)
     return (packets.heartbeats - before) / seconds
@@ -81,11 +87,11 @@ def _run(nodes: int, mode: str, seed: int) -> tuple[float, ...]:
     linked = deployment.settings(list(cluster.nodes)).transport.linked
     assert linked is not None
     period = linked.links[0].idle_interval_ns / SECOND
-    cluster.wait(max(WARM_UP_SECONDS, 2 * period))
-    idle = _heartbeat_rate(cluster, packets, max(2, period))
+    cluster.wait(max(WARM_UP_SECONDS, WARM_UP_PERIODS * period))
+    idle = _heartbeat_rate(cluster, packets, period)
     cluster.probes, cluster.poll_ns = {WRITER: writer}, WRITE_INTERVAL_NS
     cluster.wait(1 + Random(seed).random() / 2)
-    busy = _heartbeat_rate(cluster, packets, max(1, period))
+    busy = _heartbeat_rate(cluster, packets, period)
     cluster.meter.reset()
     before = packets.total
     cluster.degrade(f"cut {nodes}")
