@@ -105,8 +105,8 @@ def summary(results: Results) -> str:
             f"{max(row['load'] for row in rows)}."
         ),
         (
-            "Losses of quorum with Unisono only that followed a stall, and so are not in the first "
-            f"row: {sum(row['losses_after_stall'] for row in rows)}."
+            "The first row leaves out the losses of quorum that followed a stall. "
+            f"Unisono alone had {sum(row['losses_after_stall'] for row in rows)} of those."
         ),
     ]
     return "\n".join(lines) + "\n"

@@ -9,7 +9,7 @@ class Title(NamedTuple):
     """A phrase in which `{}` stands for the size. A row without one has only one size."""
 
     def format_size(self, *sizes: int) -> str:
-        return self.size.format(" and ".join(f"{each:,}" for each in sizes)) or "one size"
+        return self.size.format(" and ".join(f"{each:,}" for each in sizes)) or "not varied"
 
 
 TITLES: Final = {

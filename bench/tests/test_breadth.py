@@ -19,7 +19,7 @@ def test_worst_rows_show_one_step_of_each_row_at_its_larger_size() -> None:
     rows = {"sets": {"900": row(get=9), "1000": row(get=2, put=3)}, "sam": {"1": row(get=4)}}
     lines = worst_rows(rows).splitlines()[2:]
     assert [each.split(" | ")[:3] for each in lines] == [
-        ["| Supervising a process", "one size", "get"],
+        ["| Supervising a process", "not varied", "get"],
         ["| A Set", "1,000 elements", "put"],
     ]
 

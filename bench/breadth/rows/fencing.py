@@ -9,6 +9,7 @@ from bench.breadth.lab import BIN, Lab, row
 
 STARTS = 3
 """The number of VMs that are started in one step."""
+MONITOR = "the agent's health check"
 
 
 @row(100, 1000)
@@ -43,8 +44,8 @@ def fencing(lab: Lab, n: int) -> None:
                 assert done.returncode == 0, done
 
             ask("status", "vm0")
-            for action in "status", "list", "monitor":
-                with lab.timed(action, 5, system):
+            for step, action in ("status", "status"), ("list", "list"), (MONITOR, "monitor"):
+                with lab.timed(step, 5, system):
                     for i in range(5):
                         ask(action, f"vm{n - 1 - i}")
             if system == "unisono":  # fence_virtd uses no time at all, which gives no ratio
@@ -93,7 +94,7 @@ def fencing_cluster(lab: Lab, n: int) -> None:
         ("on", "on", 0),
         ("reboot", "reboot", 0),
         ("list", "list", 0),
-        ("monitor", "monitor", 0),
+        (MONITOR, "monitor", 0),
     ):
         with lab.timed(step, 3):
             for host in range(3):

@@ -135,7 +135,7 @@ def test_exit_is_relayed_to_a_member_that_missed_it(deaf: int) -> None:
 
 
 @pytest.mark.parametrize("deaf", [1, 2])
-@pytest.mark.parametrize("fault, seconds", [("cut {} in", 0.55), ("pause {} 60000", 2.5)])
+@pytest.mark.parametrize(("fault", "seconds"), [("cut {} in", 0.55), ("pause {} 60000", 2.5)])
 def test_exit_reaches_a_member_that_missed_the_relay_too(
     deaf: int, fault: str, seconds: float
 ) -> None:

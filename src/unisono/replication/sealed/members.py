@@ -8,7 +8,7 @@ The caller passes in the group's events in delivery order, sends whatever `take`
 `on_timeout` periodically until authentication is complete. Proofs cover this member's own nonce,
 which is renewed whenever a process joins.
 
-A member whose nonce is late follows the phase of the others, in order to agree with them afterwards.
+A member whose nonce is late follows the others' phase, in order to agree with them afterwards.
 That phase could be a replay, so the member accepts no claim, view or message from it.
 """
 

@@ -45,8 +45,9 @@ def embedded(
     file cannot be used, StorageError if `data_dir` cannot be used, and UnisonoError if no ring
     forms within `timeout`. If entering is cancelled, the member is stopped.
 
-    A member founds no store on a Unix socket that has served another one, or from a name in `peers`
-    that may cover several members unless `size` is set. Its first call then raises StorageError.
+    A member refuses to create a new store in two cases: its Unix socket has served another store,
+    or a name in `peers` may cover several members and `size` is not set. The first call then
+    raises StorageError.
 
     Args:
         name: The cluster name, which must be the same on all members. With a `daemon:` URL or the

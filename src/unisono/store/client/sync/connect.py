@@ -34,8 +34,8 @@ def connect(
     """Create a client of a cluster. It holds no data and has no vote.
 
     The URL is the same as for the commands and the adapters, for example `unisono://HOST:PORT,...`
-    or `unix:PATH`; "URLs" in the manual lists all forms. The other arguments override its query. A
-    client never starts a member, and never looks for another one if the URL's member is absent.
+    or `unix:PATH`; docs/reference/urls.md lists all forms. The other arguments override its query.
+    A client never starts a member, and never looks for another one if the URL's member is absent.
 
     Args:
         url: The cluster's URL, or the path of a daemon's instance directory. The default is the
