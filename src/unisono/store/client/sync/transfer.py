@@ -15,8 +15,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
-from itertools import islice
-from os.path import commonprefix
+from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, cast
 
 from unisono._base.errors import (
@@ -288,8 +287,7 @@ class _Import:
     def _check_permissions(self) -> None:
         """Find an object that the client may only read, which the comparisons would not."""
         names = [each.name for each in self._source.objects.values()]
-        prefix = commonprefix(names)  # noqa: RUF071  # these are not paths
-        if names and not self._may_write(prefix):
+        if names and not self._may_write(_common_prefix(names)):
             for each in self._source.objects.values():
                 if not self._may_write(each.name):
                     problem = f"the client may not write {each.kind} {each.name!r}"
@@ -591,3 +589,8 @@ def _find_large_element(source: ImportObject, rows: list[ImportRow]) -> StoredKe
     if source.kind == SetCalls.kind and is_large(element := cast("StoredKey", rows[0][0])):
         return element
     return None
+
+
+def _common_prefix(names: Sequence[str]) -> str:
+    columns = zip(min(names), max(names), strict=False)
+    return "".join(first for first, _ in takewhile(lambda pair: pair[0] == pair[1], columns))
