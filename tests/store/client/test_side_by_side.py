@@ -67,9 +67,8 @@ class Schema:
             has_slots = self.kind == "slots"
             return dataclasses.make_dataclass("R", items, slots=has_slots, frozen=self.is_hashable)
         if self.kind == "attrs":
-            members = {name: attrs.field() for name in fields}
-            body = {"__annotations__": fields}
-            return attrs.make_class("R", members, class_body=body, frozen=self.is_hashable)
+            plain = type("R", (), {"__annotations__": fields})
+            return attrs.define(plain, slots=False, frozen=self.is_hashable)
         if self.kind in STRUCTS:
             is_array = self.kind == "array"
             return msgspec.defstruct("R", items, array_like=is_array, frozen=self.is_hashable)
