@@ -162,6 +162,9 @@ class Exchange:
             is_over = memory.incarnation != self._incarnation and incident.end is not None
             if is_over and _may_report(self._me, incident.subject):
                 self.former.on_incidents(memory.incarnation, [incident], now)
+        elif memory.reporter != node and _explains_departure(memory):
+            if third := self.peers.get(NodeId(memory.reporter)):
+                third.on_former(memory, now)
         elif (memory.reporter, memory.incarnation) != (node, incarnation):
             self.malformed += 1
         elif incident.ring is not None:
@@ -209,9 +212,12 @@ class Exchange:
         repeated.sort(key=lambda incident: incident.last)
         for own in rings[-RINGS_MAX:], [*map(_without_private_detail, repeated)]:
             yield [Memory(self._me, self._incarnation, each) for each in reversed(own)]
-        # What it has said of itself explains its departures, and comes before its links.
-        former = self.peers[node].list_former(node, incarnation)
-        yield sorted(former, key=lambda x: (x.incident.subject.node != node, -x.incident.last))
+        former = [*self.peers[node].list_former(node, incarnation)]
+        for other, peer in self.peers.items():
+            if other != node:  # the peer has not met the processes that ended before its start
+                departures = filter(_explains_departure, peer.list_former(other, peer.incarnation))
+                former += [each for each in departures if each.incident.start < started_at]
+        yield sorted(former, key=lambda x: (not _explains_departure(x), -x.incident.last))
 
     def _send(self, nodes: Iterable[NodeId], messages: list[bytes]) -> None:
         self._outbox += [
@@ -225,6 +231,13 @@ def _may_report(peer: NodeId, subject: Subject) -> bool:
     return subject.node != 0 and subject.kind not in _LOCAL_KINDS
 
 
+def _explains_departure(memory: Memory) -> bool:
+    """Return True for what a process has said of itself, such as its start or a pause."""
+    subject = memory.incident.subject
+    is_own = subject.kind in SELF_OBSERVED_KINDS and subject.node == memory.reporter
+    return is_own and memory.incident.end is not None
+
+
 def _without_private_detail(incident: Incident) -> Incident:
     detail = PRIVATE_DETAILS.get(incident.subject.kind)
     return incident if detail is None else replace(incident, detail=detail)
@@ -234,11 +247,12 @@ class PeerReports:
     """The latest reports of one peer. Its incidents are kept when it restarts."""
 
     __slots__ = (
-        "_incarnation", "_incidents", "_parts", "answered_at", "clock_ahead_ns", "rings", "summary",
+        "_incidents", "_parts", "answered_at", "clock_ahead_ns", "incarnation", "rings", "summary",
     )  # fmt: skip
 
     def __init__(self) -> None:
-        self._incarnation = 0
+        self.incarnation = 0
+        """That of the peer's latest process."""
         self._incidents: dict[tuple[int, int], tuple[Incident, Nanos]] = {}
         """Each incident and when it was last received, by incarnation and number."""
         self._parts: dict[int, tuple[list[Cell], Nanos]] = {}
@@ -295,6 +309,14 @@ class PeerReports:
     def on_incidents(self, incarnation: int, incidents: list[Incident], now: Nanos) -> None:
         """Store new and changed incidents."""
         self._on_incarnation(incarnation)
+        self._store(incarnation, incidents, now)
+
+    def on_former(self, memory: Memory, now: Nanos) -> None:
+        """Store what a third node remembers of one of the peer's earlier processes."""
+        if memory.incarnation != self.incarnation:
+            self._store(memory.incarnation, [memory.incident], now)
+
+    def _store(self, incarnation: int, incidents: list[Incident], now: Nanos) -> None:
         for incident in incidents:
             known = self._incidents.get((incarnation, incident.number))
             if known is not None and known[0].revision > incident.revision:
@@ -310,8 +332,8 @@ class PeerReports:
 
     def _on_incarnation(self, incarnation: int) -> None:
         """End the incidents of the peer's previous process, if it has restarted."""
-        if incarnation != self._incarnation:
-            self._incarnation = incarnation
+        if incarnation != self.incarnation:
+            self.incarnation = incarnation
             self.rings = []
             for incident, received_at in self._incidents.values():
                 if incident.end is None:

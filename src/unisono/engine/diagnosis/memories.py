@@ -1,9 +1,9 @@
 """What a node remembers beyond its reports, so that all nodes can tell the same history.
 
 A report has only the first and the last occurrence of an incident, and a daemon that has restarted
-knows neither the earlier rings nor what it has reported before. From ring level 5, a request
-therefore ends with the sender's uptime, and the answer to such a request includes memories.
-All integers are big-endian, and times are ages in milliseconds.
+knows neither the earlier rings nor the reports of the processes that have ended, its own included.
+From ring level 5, a request therefore ends with the sender's uptime, and the answer to such a
+request includes memories. All integers are big-endian, and times are ages in milliseconds.
 """
 
 import re
@@ -44,7 +44,7 @@ class _Role(IntFlag):
 
 
 class Memory(NamedTuple):
-    """An incident, and the process that has observed it: the sender, or a former recipient."""
+    """An incident, and the process that has observed it: the sender, or an ended process."""
 
     reporter: int
     incarnation: int
