@@ -175,6 +175,22 @@ def test_every_node_tells_each_fault_of_the_ring_as_one_incident(seed: int) -> N
     assert check_ring_histories(seed)["inherited"]
 
 
+SEEDS = {
+    "partition just after a one-way link": 2958972756,
+    "third node restarts twice": 2958972759,
+    "exclusion while a partition heals": 2958972761,
+    "firewall, and later a restart": 2958972773,
+    "two frozen nodes form a ring of their own": 2958972777,
+    "lost link just after a one-way link": 2958972816,
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", SEEDS)
+def test_history_that_once_failed(name: str) -> None:
+    assert check_ring_histories(SEEDS[name])
+
+
 def test_node_that_is_alone_does_not_know_which_side_has_failed() -> None:
     status = seen_from(3, ring(-30, [3], left=[1, 2])) | {"members": [3]}
     for row in status["diagnosis"]["matrix"][:2]:

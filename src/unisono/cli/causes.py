@@ -149,6 +149,8 @@ def _disturbs_ring(cause: Event, effect: Event, now: float) -> bool:
     since = cause.start - max(cause.margin or 0, LEAD_SECONDS)
     if not since <= effect.start <= cause.latest_end + LAG_SECONDS:
         return False
+    if _is_later_fault(effect, cause):
+        return False
     is_involved = not cause.nodes.isdisjoint(effect.nodes | effect.peers)
     # A fault that lasts for days must not hide everything else that happens to the ring.
     begins_with_it = effect.start <= cause.time + RECOVERY_SECONDS
@@ -172,6 +174,14 @@ def _disturbs_ring(cause: Event, effect: Event, now: float) -> bool:
     if effect.link == cause.link:  # not all peers notice it at once
         return cause.nodes <= effect.nodes and effect.start < cause.latest_end
     return effect.nodes == cause.nodes and abs(effect.start - cause.start) <= LAG_SECONDS
+
+
+def _is_later_fault(effect: Event, cause: Event) -> bool:
+    """Return True if nodes have left, or a link has failed for long, after `cause` was over."""
+    if effect.subjects:
+        return effect.earliest > cause.latest_end
+    is_later_outage = effect.kind == Kind.LINK_DOWN and effect.start > cause.latest_end
+    return is_later_outage and effect.latest_end > cause.latest_end + LAG_SECONDS
 
 
 def _outlasts(effect: Event, cause: Event, now: float) -> bool:

@@ -85,6 +85,11 @@ class Departure:
     is_end_known: bool = True
     symptoms: list[Occurrence] = field(default_factory=list)
 
+    @property
+    def healing(self) -> float:
+        """From when the links may have been coming back, one after another."""
+        return max(self.start + LEAD_SECONDS, self.end - LEAD_SECONDS)
+
 
 class RingHistory:
     """Finds the departures and the starts in the reports that one status has led to."""
@@ -154,7 +159,9 @@ class RingHistory:
             return False
         until = at + self._detection_seconds + LAG_SECONDS  # the ring may wait for its timers
         # To a node that is cut off by a firewall, all the others seem to have exited.
-        isolation = self._find_around(Kind.NO_QUORUM, notice.reporter, at)
+        times = at, at + self._detection_seconds  # it loses quorum only with the next ring
+        losses = (self._find_around(Kind.NO_QUORUM, notice.reporter, each) for each in times)
+        isolation = next(filter(None, losses), None)
         if isolation:
             until = min(until, isolation.end)
         before = [each for each in self._rings if each.start <= at][-1:]
@@ -327,7 +334,7 @@ class RingHistory:
 
     def _find_return(self, nodes: Set[int], at: float) -> float:
         """Return when `nodes` were next in a ring with others, or infinity."""
-        was_missing = False
+        others: set[int] = set()  # the members of the rings that have since lacked `nodes`
         for ring in self._rings:
             change = ring.report["ring"]
             is_present = nodes <= {*change["members"]}
@@ -336,10 +343,13 @@ class RingHistory:
             else:
                 has_joined = is_present and not nodes.isdisjoint(change["joined"])
             # A viewer has rings from several nodes, and one that was frozen has missed nobody.
-            is_back = was_missing and is_present and not nodes >= {*change["members"]}
+            is_back = is_present and not others.isdisjoint(change["members"])
             if ring.start >= at and (has_joined or is_back):
                 return ring.start
-            was_missing = not is_present
+            if not is_present:
+                others |= {*change["members"]} - nodes
+            elif is_back or has_joined:
+                others = set()
         return inf
 
     # -- what that explains ------------------------------------------------------------------------
@@ -362,7 +372,7 @@ class RingHistory:
             causes = {*DEGRADED_LINK_KINDS}
             if _is_partial(departure, found):
                 causes.add(Kind.LINK_DOWN)
-            healing = max(departure.start + LEAD_SECONDS, departure.end - LEAD_SECONDS)
+            healing = departure.healing
             found = [x for x in found if x.kind not in causes or not x.start < min(x.end, healing)]
         for each in found:
             self._claim(departure.symptoms, each)
@@ -455,7 +465,7 @@ class RingHistory:
             subjects=tuple(map(self._names.short, sorted(departure.nodes))),
             consequences=tuple(consequences),
             nodes=departure.nodes,
-            verdict=_find_verdict(departure.nodes, symptoms) if kind == Kind.RING else "",
+            verdict=_find_verdict(departure, symptoms) if kind == Kind.RING else "",
             has_survived=self._have_all_survived(departure),
         )
 
@@ -576,12 +586,14 @@ def _is_separate_outage(outage: Occurrence, departure: Departure) -> bool:
     return is_after and outage.end > departure.end + LAG_SECONDS
 
 
-def _find_verdict(nodes: Set[int], symptoms: Sequence[Occurrence]) -> str:
+def _find_verdict(departure: Departure, symptoms: Sequence[Occurrence]) -> str:
     """Return the reason for an exclusion, or else `silent` if the links have gone down."""
-    exclusions = [x for x in symptoms if x.kind == Kind.EXCLUDED and x.node in nodes]
+    exclusions = [x for x in symptoms if x.kind == Kind.EXCLUDED and x.node in departure.nodes]
     has_lost_links = any(each.kind == Kind.LINK_DOWN for each in symptoms)
-    if has_lost_links:  # they say more than a reason that may be that of a later exclusion
-        exclusions = [each for each in exclusions if each.is_latest]
+    if has_lost_links:
+        # They say more than a reason that may be that of a later exclusion, or one for which only
+        # some of the links had come back.
+        exclusions = [x for x in exclusions if x.is_latest and x.start < departure.healing]
     if exclusions:
         return exclusions[0].report["detail"].rpartition(" ")[2]
     return "silent" if has_lost_links else ""
@@ -589,7 +601,7 @@ def _find_verdict(nodes: Set[int], symptoms: Sequence[Occurrence]) -> str:
 
 def _is_partial(departure: Departure, symptoms: Sequence[Occurrence]) -> bool:
     """Return True if the nodes that left had lost their links to only some of the others."""
-    if _find_verdict(departure.nodes, symptoms) == "partition":
+    if _find_verdict(departure, symptoms) == "partition":
         return True
     ends = {end for x in symptoms if x.kind == Kind.LINK_DOWN for end in (x.node, x.reporter)}
     witnesses = [each.reporter for each in symptoms if "ring" in each.report]
