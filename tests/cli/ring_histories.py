@@ -205,7 +205,8 @@ def forget(faults: Sequence[Fault], fault: Fault, event: Event) -> Fault:
         return replace(fault, name="partition")
     if fault.name == "lost link" and len(restarted) > 1 and event.nodes == {1, *fault.nodes}:
         return replace(fault, nodes=sorted(event.nodes))  # one link does not show its bad end
-    if len(restarted) > 1 and event.text.endswith(" dropped out") and not event.has_survived:
+    lacks_cause = event.text.endswith(" dropped out") and "frozen" not in event.text
+    if len(restarted) > 1 and lacks_cause and not event.has_survived:
         return replace(fault, name="forgotten")  # a peer returns only a node's own reports
     return fault
 

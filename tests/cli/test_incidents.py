@@ -182,6 +182,11 @@ SEEDS = {
     "firewall, and later a restart": 2958972773,
     "two frozen nodes form a ring of their own": 2958972777,
     "lost link just after a one-way link": 2958972816,
+    "stop just after a freeze": 2958972835,
+    "firewall just after a wrong address": 2958972853,
+    "partition just after a one-way link, with fast failover": 2958972868,
+    "freeze, and later two restarts": 2958972890,
+    "kill soon after a freeze": 2958972894,
 }
 
 
@@ -189,6 +194,13 @@ SEEDS = {
 @pytest.mark.parametrize("name", SEEDS)
 def test_history_that_once_failed(name: str) -> None:
     assert check_ring_histories(SEEDS[name])
+
+
+@pytest.mark.slow
+@pytest.mark.xfail(raises=AssertionError, reason="a report keeps only its latest occurrences")
+def test_each_of_two_kills_is_told_as_an_exit() -> None:
+    """The earlier one becomes "dropped out, and was restarted", which is true but says less."""
+    assert check_ring_histories(2958972858)
 
 
 def test_node_that_is_alone_does_not_know_which_side_has_failed() -> None:

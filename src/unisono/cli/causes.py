@@ -177,11 +177,10 @@ def _disturbs_ring(cause: Event, effect: Event, now: float) -> bool:
 
 
 def _is_later_fault(effect: Event, cause: Event) -> bool:
-    """Return True if nodes have left, or a link has failed for long, after `cause` was over."""
-    if effect.subjects:
-        return effect.earliest > cause.latest_end
-    is_later_outage = effect.kind == Kind.LINK_DOWN and effect.start > cause.latest_end
-    return is_later_outage and effect.latest_end > cause.latest_end + LAG_SECONDS
+    """Return True if nodes or a link have failed after `cause` was over, and not just briefly."""
+    is_outage = bool(effect.subjects) or effect.kind == Kind.LINK_DOWN
+    end = cause.latest_end
+    return is_outage and effect.start > end and effect.latest_end > end + LAG_SECONDS
 
 
 def _outlasts(effect: Event, cause: Event, now: float) -> bool:

@@ -238,7 +238,8 @@ class RingHistory:
         silent: dict[int, float] = {}
         for ring in rings:
             for node in ring.report["ring"]["left"]:
-                if known := self._find_departure(node, ring.start, LAG_SECONDS):
+                known = self._find_departure(node, ring.start, LAG_SECONDS)
+                if known and self._find_return({node}, ring.start) >= known.start:
                     known.start = min(known.start, ring.start)  # the closed port may show later
                 elif node in ring.report["ring"]["stopped"]:
                     self._add(frozenset([node]), Kind.STOPPED, ring.start)
@@ -430,7 +431,8 @@ class RingHistory:
         symptoms = departure.symptoms
         start = departure.start
         margin = 0.0
-        first_sign = min([start, *(x.start for x in symptoms if x.kind in _MUTUAL_KINDS)])
+        signs = (x for x in symptoms if x.kind in _MUTUAL_KINDS and x.end >= start - LEAD_SECONDS)
+        first_sign = min([start, *(each.start for each in signs)])
         if departure.cause in (Kind.RING, Kind.STARTED):  # nobody knows when a silence has begun
             start = first_sign
             margin = max(0.0, start - (departure.start - self._detection_seconds))
