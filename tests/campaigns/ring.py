@@ -9,7 +9,7 @@ from typing import Final, TypeVar
 import pytest
 
 from tests.campaigns.runner import Trace
-from tests.cli.ring_histories import check_ring_histories
+from tests.cli.ring_histories import check_ring_histories, check_rolling_restarts
 from tests.engine.net.links import test_random_reconfiguration as reconfiguration
 from tests.engine.net.ust.test_rotation import check_convergence
 from tests.engine.services import test_device_info
@@ -47,6 +47,7 @@ CUTS: Final = [
     for is_secure in (False, True)
 ]
 incidents = check_ring_histories
+rolling_incidents = check_rolling_restarts
 
 
 def _pick(cases: Sequence[T], seed: int) -> T:

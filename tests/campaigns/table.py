@@ -52,6 +52,7 @@ CAMPAIGNS: Final = (
     _ring_faults("gray", 2, profile="gray"),
     Campaign("gray-matrix", "ring", 2.5, ring.gray_cell),
     Campaign("incidents", "ring", 0.75, ring.incidents, ("inherited",)),
+    Campaign("rolling-incidents", "ring", 0.5, ring.rolling_incidents, ("kill", "stop")),
     Campaign("device-info", "ring", 0.1, ring.device_info),
     Campaign("overlaps", "ring", 0.5, ring.overlaps, ("TOKEN_LENT",), 30),
     Campaign("cuts", "ring", 1.5, ring.cuts),

@@ -88,12 +88,15 @@ class Run:
     def now(self) -> float:
         return (EPOCH_NS + self.gray.now) / SECOND
 
-    def play(self) -> Iterator[Sighting]:
+    def form(self) -> None:
         self.gray.poll_ns = SECOND
         self.gray.form()
         self.gray.stop_probes()
         for node in self.cluster.nodes.values():
             node.clock_ahead_ns = self.random.choice(SKEWS) * SECOND
+
+    def play(self) -> Iterator[Sighting]:
+        self.form()
         for _ in range(self.random.randint(2, 4)):
             self.gray.wait(
                 self.random.choice([0, 8, 20, 65] if self.faults else [8, 8, 20, 65])
@@ -171,6 +174,38 @@ class Run:
             yield Sighting(node.status(), node.clock_ahead_ns / SECOND, [*self.faults])
 
 
+class RollingRun(Run):
+    """Restarts the nodes in turn, each as soon as the previous one is back, as a script would."""
+
+    def play(self) -> Iterator[Sighting]:
+        self.form()
+        self.gray.wait(self.random.choice([8, 20]))
+        nodes = [*self.cluster.nodes][1:]
+        self.random.shuffle(nodes)
+        for node in nodes:
+            self.restart(node, self.random.choice(["kill", "kill", "stop"]))
+            self.gray.wait(self.random.uniform(0.3, 2))
+        self.gray.wait(self.random.choice([3, 20]))
+        yield from self.look()
+
+    def restart(self, node: int, name: str) -> None:
+        fault = Fault(name, [node], self.now)
+        for text in SCENARIOS[name].faults:
+            self.gray.degrade(text.format(node))
+        while node in self.cluster.status()["members"]:
+            assert self.now < fault.start + 60, "the ring keeps a dead node"
+            self.gray.wait(0.2)
+        self.gray.wait(self.random.uniform(0.3, 2))
+        fault.healed = self.now
+        self.gray.restore()
+        self.gray.wait(0.2)
+        self.gray.poll_ns = SECOND // 10
+        assert self.gray.run_until_converged(self.gray.now + 120 * SECOND)
+        fault.recovered = self.now
+        self.faults.append(fault)
+        self.counts[name] += 1
+
+
 def find_errors(sighting: Sighting, ledger: RingLedger) -> Iterator[str]:
     """Yield what is wrong with `status` and doctor, and with a page that has kept `ledger`."""
     status, skew, faults = sighting
@@ -231,7 +266,14 @@ def compare(fault: Fault, event: Event, skew: float) -> Iterator[str]:
 
 
 def check_ring_histories(seed: int) -> Counter[str]:
-    run = Run(seed)
+    return check_run(Run(seed))
+
+
+def check_rolling_restarts(seed: int) -> Counter[str]:
+    return check_run(RollingRun(seed))
+
+
+def check_run(run: Run) -> Counter[str]:
     ledgers = defaultdict[int, RingLedger](RingLedger)
     for sighting in run.play():
         status, _, faults = sighting

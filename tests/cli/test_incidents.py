@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from tests.cli.observed_cluster import SYSTEMD
-from tests.cli.ring_histories import check_ring_histories
+from tests.cli.ring_histories import check_ring_histories, check_rolling_restarts
 from tests.cli.test_store_overview import read, simulate
 from tests.cli.test_watch_failures import GONE, at
 from tests.cli.view_status import START, cells, healthy, history_of, incident, ring
@@ -84,6 +84,21 @@ def test_each_kill_is_one_incident_however_many_links_report_it() -> None:
     assert outline(events) == [(text, -20, -10), (text, -50, -40)]
     assert [each.extent for each in events] == ["lasted 10 s to 14 s"] * 2
     assert events[0].consequences[0].text.startswith("links 0 and 1 are down; excluded; ring")
+
+
+@pytest.mark.parametrize("start", [-27.5, -26.5], ids=["soon after the first", "later"])
+def test_exit_after_the_return_of_another_node_is_separate_and_has_its_own_time(start) -> None:
+    def restart(node: int, other: int, start: float, end: float) -> list[Any]:
+        notices = during("exited", 1, node, start, start), during("started", node, node, end, end)
+        rings = ring(start, [1, other], left=[node]), ring(end, [1, 2, 3], joined=[node])
+        links = *lose_sight(1, node, start, end), *lose_sight(other, node, start, end)
+        return [*notices, *rings, *links]
+
+    status = seen_from(1, *restart(3, 2, -30, -28), *restart(2, 3, start, start + 2))
+    assert outline(read_events(status)) == [
+        ("host2: its daemon has exited", start, start + 2),
+        ("host3: its daemon has exited", -30, -28),
+    ]
 
 
 def test_restarted_daemon_learns_of_its_own_exit_from_its_peers() -> None:
@@ -173,6 +188,12 @@ def test_lost_link_does_not_hide_a_later_partition() -> None:
 @pytest.mark.parametrize("seed", [1, 11])
 def test_every_node_tells_each_fault_of_the_ring_as_one_incident(seed: int) -> None:
     assert check_ring_histories(seed)["inherited"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [1, 7])
+def test_each_restart_in_turn_is_an_incident_with_its_own_time(seed: int) -> None:
+    assert check_rolling_restarts(seed)["kill"]
 
 
 SEEDS = {

@@ -359,10 +359,11 @@ class RingHistory:
         is_silent = departure.cause != Kind.STOPPED
         since = departure.start - LEAD_SECONDS - (self._detection_seconds if is_silent else 0)
         until = departure.end + LAG_SECONDS
-        for other in self._departures:  # a node that comes and goes has symptoms of each time
-            if other.nodes & departure.nodes and other.end <= departure.start:
-                since = max(since, other.end)
         timely = [each for each in self._occurrences if since <= each.start <= until]
+        # What the nodes have said of an earlier departure must not date this one.
+        for earlier in self._departures:
+            if since < earlier.end <= departure.start:
+                timely = [each for each in timely if not _belongs_to(earlier, each, departure)]
         found = []
         for each in (each for each in timely if _follows_from(each, departure)):
             if not self._outlasts(each, departure):
@@ -582,6 +583,12 @@ def _follows_from(occurrence: Occurrence, departure: Departure) -> bool:
     return occurrence.kind == Kind.TOKEN_LOST
 
 
+def _belongs_to(earlier: Departure, occurrence: Occurrence, later: Departure) -> bool:
+    """Return True if a report is about the earlier of two departures that do not overlap."""
+    is_same_node = not earlier.nodes.isdisjoint(later.nodes)
+    return occurrence.start < earlier.end and (is_same_node or _follows_from(occurrence, earlier))
+
+
 def _is_separate_outage(outage: Occurrence, departure: Departure) -> bool:
     """Return True if a link has failed after the return, for longer than it may take to recover."""
     is_after = outage.start > departure.end + SAME_INSTANT_SECONDS
@@ -617,7 +624,8 @@ def _merge_simultaneous(departures: Sequence[Departure]) -> list[Departure]:
         for other in merged:
             ends_together = each.end == other.end or abs(each.end - other.end) <= LEAD_SECONDS
             is_alike = each.cause == other.cause and each.nodes.isdisjoint(other.nodes)
-            if is_alike and ends_together and each.start - other.start <= LEAD_SECONDS:
+            starts_together = each.start - other.start <= LEAD_SECONDS and each.start < other.end
+            if is_alike and starts_together and ends_together:
                 other.nodes |= each.nodes
                 other.end = max(other.end, each.end)
                 break
