@@ -165,6 +165,6 @@ def test_incidents_are_listed_once_while_members_take_turns(tmp_path: Path) -> N
     assert len(set(times_and_texts)) == len(rows)
     rings = re.findall(r"ring (\S+) has", "\n".join(rows))
     assert len(set(rings)) == len(rings)
-    assert sum("its daemon has exited" in row for row in rows) == 3
-    assert sum("was absent" in row for row in rows) == 3
+    assert sum("its daemon has exited" in row for row in rows) == 3, rows
+    assert sum("was absent" in row for row in rows) == 3, rows
     assert any("primary changed" in row for row in rows)
