@@ -3,6 +3,7 @@
 Each fault must be one incident, and one finding of doctor, also on a daemon that has started since.
 """
 
+import re
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -228,6 +229,9 @@ def compare_all(faults: Sequence[Fault], events: Sequence[Event], skew: float) -
         return
     for fault, event in zip(faults, incidents[::-1], strict=True):
         yield from compare(forget(faults, fault, event), event, skew)
+    texts = " ".join(each.text for event in events for each in (event, *event.consequences))
+    rings = Counter(re.findall(r"ring (\S+) has", texts))
+    yield from (f"ring {name} is listed twice" for name, count in rings.items() if count > 1)
 
 
 def forget(faults: Sequence[Fault], fault: Fault, event: Event) -> Fault:

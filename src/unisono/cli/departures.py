@@ -360,10 +360,14 @@ class RingHistory:
         since = departure.start - LEAD_SECONDS - (self._detection_seconds if is_silent else 0)
         until = departure.end + LAG_SECONDS
         timely = [each for each in self._occurrences if since <= each.start <= until]
-        # What the nodes have said of an earlier departure must not date this one.
-        for earlier in self._departures:
-            if since < earlier.end <= departure.start:
-                timely = [each for each in timely if not _belongs_to(earlier, each, departure)]
+        # Nodes that leave in turn report each other, which says nothing of their own departures.
+        for other in self._departures:
+            if other is departure:
+                continue
+            if since < other.end <= departure.start:
+                timely = [x for x in timely if not _belongs_to_earlier(x, other, departure)]
+            elif departure.end <= other.start <= until:
+                timely = [x for x in timely if not _belongs_to_later(x, departure, other)]
         found = []
         for each in (each for each in timely if _follows_from(each, departure)):
             if not self._outlasts(each, departure):
@@ -583,10 +587,16 @@ def _follows_from(occurrence: Occurrence, departure: Departure) -> bool:
     return occurrence.kind == Kind.TOKEN_LOST
 
 
-def _belongs_to(earlier: Departure, occurrence: Occurrence, later: Departure) -> bool:
+def _belongs_to_earlier(occurrence: Occurrence, earlier: Departure, later: Departure) -> bool:
     """Return True if a report is about the earlier of two departures that do not overlap."""
     is_same_node = not earlier.nodes.isdisjoint(later.nodes)
     return occurrence.start < earlier.end and (is_same_node or _follows_from(occurrence, earlier))
+
+
+def _belongs_to_later(occurrence: Occurrence, earlier: Departure, later: Departure) -> bool:
+    """Return True if a report is about the later of two departures that do not overlap."""
+    is_timely = occurrence.start > max(earlier.end, later.start - LEAD_SECONDS)
+    return is_timely and _follows_from(occurrence, later)
 
 
 def _is_separate_outage(outage: Occurrence, departure: Departure) -> bool:
