@@ -208,6 +208,7 @@ SEEDS = {
     "partition just after a one-way link, with fast failover": 2958972868,
     "freeze, and later two restarts": 2958972890,
     "kill soon after a freeze": 2958972894,
+    "two freezes of one node": 2456394643,
 }
 
 

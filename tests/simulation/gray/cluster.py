@@ -106,7 +106,13 @@ class GrayCluster(LinkedCampaignCluster):
         self._report_health()
         self._injector.begin(fault)
         if fault.kind == "pause":
-            self.scheduler.after(int(fault.values[0] * MS), self.restore, text)
+            handle = self._injector.active[fault]
+            self.scheduler.after(int(fault.values[0] * MS), self._end_pause, text, handle)
+
+    def _end_pause(self, text: str, handle: object) -> None:
+        """End a pause, but not an equal one that has begun since it was repaired."""
+        if self._injector.active.get(parse_fault(text), handle) is handle:
+            self.restore(text)
 
     def restore(self, text: str = "") -> None:
         """Repair the fault that `text` describes if it is active, or all faults by default."""
