@@ -191,11 +191,11 @@ def test_a_full_store_fits_into_an_empty_one(source, target, ttl):
     with suppress(QuotaExceeded):
         for _ in range(3):
             source.open("a", Queue).put(bytes(70_000))
-        for first in range(0, 20_000, 50):
-            source.open("d", Dict).update(dict.fromkeys(range(first, first + 50), "x" * 200))
-            source.open("d", Dict).transaction(
-                expire=dict.fromkeys(range(first, first + 50), ttl) if ttl else {}
-            )
+        # The batch that is refused must be smaller than the room that the assertion allows.
+        for first in range(0, 20_000, 20):
+            keys = range(first, first + 20)
+            source.open("d", Dict).update(dict.fromkeys(keys, "x" * 200))
+            source.open("d", Dict).transaction(expire=dict.fromkeys(keys, ttl) if ttl else {})
     assert source.admin.quota().used_bytes > 0.99 * MIB
     load(target, data := export(source))
     assert read_all(target) == read_all(source)
