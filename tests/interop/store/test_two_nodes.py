@@ -113,12 +113,12 @@ class TwoNodeServices:
     def read_logs(self, n: int) -> list[str]:
         return [self.path(n, f"{name}.log").read_text() for name in ("aisd", "member")]
 
-    def wait(self, what: str, is_met: Callable[[], bool]) -> None:
+    def wait(self, what: str, is_met: Callable[[], bool], seconds: float = SECONDS_MAX) -> None:
         def describe() -> str:
             logs = (log[-2_000:] for n in self.lab.nodes for log in self.read_logs(n))
             return "\n".join((what, *logs))
 
-        wait_until(is_met, SECONDS_MAX, describe=describe, pause=1)
+        wait_until(is_met, seconds, describe=describe, pause=1)
 
     def await_log(self, n: int, text: str) -> None:
         self.wait(text, lambda: all(text in log for log in self.read_logs(n)))
@@ -129,9 +129,9 @@ class TwoNodeServices:
         assert not any(text in output for text in ("LOST", "Traceback", forbidden)), output
         return sum(expected in line for line in output.splitlines()[-2:])
 
-    def expect_service(self, n: int) -> None:
+    def expect_service(self, n: int, seconds: float = SECONDS_MAX) -> None:
         """Write to both services, and check that they have every earlier write."""
-        self.wait(f"service on {n}", lambda: self._count(n, "written", "LOST") == 2)
+        self.wait(f"service on {n}", lambda: self._count(n, "written", "LOST") == 2, seconds)
         self._writes += 1
 
     def expect_refusal(self, n: int, reason: str) -> None:
@@ -274,7 +274,11 @@ def test_false_fencing_is_reported_on_both_nodes(make_site: MakeSite) -> None:
 @pytest.mark.parametrize("kinds", ["uu", "cc"])
 def test_planned_restarts_and_hangs_need_no_fencing(make_site: MakeSite, kinds: str) -> None:
     site = make_site(kinds)
-    for n, steps in {1: (site.stop, site.lab.stop), 2: (site.lab.stop, site.stop)}.items():
+    replicas_first = (site.stop, site.lab.stop)
+    daemon_first = (site.lab.stop, site.stop)
+    # Corosync can exit before it has sent its clients' exits. The tests below force that case.
+    orders = {1: replicas_first, 2: daemon_first if kinds == "uu" else replicas_first}
+    for n, steps in orders.items():
         for stop in steps:
             stop(n)
         site.expect_service(3 - n)
@@ -290,3 +294,34 @@ def test_planned_restarts_and_hangs_need_no_fencing(make_site: MakeSite, kinds: 
         site.expect_service(2)
         site.send_signal(1, signal.SIGCONT)
     site.expect_service(1)
+
+
+def stop_daemon_unheard(site: TwoNodeServices) -> None:
+    """Stop node 2's daemon before its replicas, so that node 1 does not learn of their exit.
+
+    A late token has that effect too, but only if node 2 does not hold it. A cut always has.
+    """
+    site.lab.network.partition(2)
+    site.lab.stop(2)
+    site.lab.network.heal()
+    site.stop(2)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kinds", ["uu", "cc"])
+def test_unheard_stop_is_explained_and_loses_nothing(make_site: MakeSite, kinds: str) -> None:
+    site = make_site(kinds)
+    stop_daemon_unheard(site)
+    site.expect_refusal(1, "to be fenced")
+    site.boot(2)
+    for n in site.lab.nodes:
+        site.expect_pair(n)
+
+
+@pytest.mark.slow
+@pytest.mark.xfail(strict=True, reason="without the replicas' exits, a stop looks like a partition")
+@pytest.mark.parametrize("kinds", ["uu", "cc"])
+def test_unheard_stop_needs_no_fencing(make_site: MakeSite, kinds: str) -> None:
+    site = make_site(kinds)
+    stop_daemon_unheard(site)
+    site.expect_service(1, seconds=10)
