@@ -35,7 +35,7 @@ class Outcome(NamedTuple):
 
 
 class Environment:
-    def __init__(self, directory: Path, django: str) -> None:
+    def __init__(self, directory: Path, django: str = "") -> None:
         self.directory = directory
         self.django = django
         self.python = directory / "venv" / "bin" / "python"
